@@ -13,19 +13,20 @@ fn git(arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_string())
 }
 
-/// The commit hash from `git archive` or from the Git checkout, or `dev` in a debug build.
+/// The hash of the commit that is being built. It comes from `git archive` if the sources were
+/// exported, and otherwise from the Git checkout. A debug build in a checkout gets `dev`.
 fn commit() -> Option<String> {
     if !EXPORTED.starts_with('$') {
         return Some(EXPORTED.into());
     }
 
-    // A debug build doesn't track HEAD, because every program would be rebuilt after each commit.
+    // A debug build omits the hash. Otherwise, every program would be rebuilt after each commit.
     if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
         return Some("dev".into());
     }
 
-    // Check that Git tracks this file, because a copy of the sources may be inside an unrelated
-    // repository.
+    // Give up unless Git tracks this file. A copy of the sources may be inside an unrelated
+    // repository, whose commit hash would be misleading.
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
     for file in ["HEAD", "logs/HEAD"] {
         let path = git(&["rev-parse", "--path-format=absolute", "--git-path", file])?;

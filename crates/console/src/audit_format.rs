@@ -52,8 +52,8 @@ impl Visit for JsonFields<'_> {
             return self.add(field.name(), number);
         }
 
-        // Below cluster version 3, slots have no timestamp and `time_us` is 0. Use the local clock
-        // instead.
+        // `time_us` is the timestamp of the event's slot. It is 0 below cluster version 3, where
+        // slots have no timestamps. In that case, log the local time instead.
         let time = match Timestamp::from_microsecond(number as i64) {
             Ok(time) if number > 0 => time,
             _ => Timestamp::now(),

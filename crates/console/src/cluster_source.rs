@@ -1,6 +1,10 @@
 //! Selects the cluster that a command connects to. `synod`, `synod-view` and `synod-supervisor` all
-//! use this order of precedence: a flag, `SYNOD_ENDPOINTS`, `SYNOD_CLUSTER`, and finally the [local
-//! cluster](crate::local_cluster).
+//! use the first of these that is present:
+//!
+//! - The flag `--cluster` or `--endpoints`.
+//! - The environment variable `SYNOD_ENDPOINTS`.
+//! - The environment variable `SYNOD_CLUSTER`.
+//! - The [local cluster](crate::local_cluster), which the user has started on this machine.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -42,8 +46,8 @@ impl ClusterSource {
         })
     }
 
-    /// Returns the member addresses if a command's cluster is selected by `--endpoints` or
-    /// `SYNOD_ENDPOINTS`. The command must define both `--cluster` and `--endpoints`.
+    /// Returns the member addresses if `--endpoints` or `SYNOD_ENDPOINTS` selects the cluster.
+    /// `matches` must come from a clap command that defines both `--cluster` and `--endpoints`.
     pub fn endpoints(matches: &ArgMatches) -> Result<Option<String>, ConflictingFlags> {
         Ok(match ClusterSource::named(flag(matches, "cluster"), flag(matches, "endpoints"))? {
             Some(ClusterSource::Endpoints(addresses)) => Some(addresses),
@@ -53,8 +57,9 @@ impl ClusterSource {
 
     /// Returns a warning if `SYNOD_ENDPOINTS` is set and contains no address of `cluster`.
     ///
-    /// This is for programs that need a cluster file and therefore ignore the variable. The user's
-    /// other commands obey the variable, so they may reach a different cluster.
+    /// Some programs need a cluster file, and therefore ignore this environment variable. The
+    /// user's other commands obey it. The warning says that those commands may reach a different
+    /// cluster.
     pub fn warning_for(cluster: &Cluster, file: &Path) -> Option<String> {
         let Ok(Some(ClusterSource::Endpoints(addresses))) = ClusterSource::named(None, None) else {
             return None;

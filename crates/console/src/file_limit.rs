@@ -31,9 +31,11 @@ pub fn admits(connection: &impl AsRawFd) -> bool {
     u64::from(connection.as_raw_fd().unsigned_abs()) < connection_limit()
 }
 
-/// Like [`admits`], but for the port on which a `synod-server` serves its roles. This port may also
-/// use half of the reserved descriptors, so that the gateway's clients can't prevent other members
-/// from connecting.
+/// Like [`admits`], but with a higher limit: the connection may also use the lower half of the
+/// reserved descriptors.
+///
+/// A `synod-server` uses this for the port to which other members connect. They can then still
+/// connect when the clients of the server's gateway have taken all unreserved descriptors.
 #[doc(hidden)]
 pub fn admits_beside_gateway(connection: &impl AsRawFd) -> bool {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);

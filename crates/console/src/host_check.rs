@@ -1,8 +1,8 @@
 //! Checks the `Host` header of HTTP requests, to protect against DNS rebinding.
 //!
-//! If an attacker's domain name resolves to this host, a browser lets the attacker's web page read
-//! this server's responses. Such requests have the attacker's domain in their `Host` header, so the
-//! server can refuse them.
+//! In this attack, the attacker makes their own domain name resolve to this host. A browser then
+//! lets the attacker's web page read this server's responses. The page's requests still have the
+//! attacker's domain in their `Host` header, so the server can recognize and refuse them.
 
 use std::net::IpAddr;
 
@@ -22,8 +22,9 @@ pub fn own_name() -> String {
     hostname::get().unwrap_or_default().to_string_lossy().into()
 }
 
-/// Whether the `Host` header `requested` is safe to serve: it names an IP address, `localhost`, or
-/// the host of one of the `allowed` addresses. The entry `*` allows every host.
+/// Whether a request may be served, given its `Host` header `requested`. The header must name an IP
+/// address, `localhost`, or the host of an address in `allowed`. If `allowed` contains `*`, every
+/// host is allowed.
 pub fn is_allowed<'a>(requested: &str, allowed: impl Iterator<Item = &'a str>) -> bool {
     let name = host(requested).trim_end_matches('.');
     let mut allowed = allowed.map(|allowed| host(allowed.trim()).trim_end_matches('.')).chain(["localhost"]);

@@ -2,9 +2,10 @@
 //! process that reads the output is slow or has exited, lines are dropped, but the program keeps
 //! running.
 //!
-//! "Request lines" are the lines of the audit log and the slow request log. Clients can cause them
-//! at any rate, so they have a separate queue with a lower priority, where they neither displace
-//! nor delay a warning.
+//! There are two queues. "Request lines" are the lines of the audit log and the slow request log.
+//! All other lines are "ordinary". Clients can cause request lines at any rate, so these lines have
+//! their own queue, with a lower priority. A flood of requests therefore can't displace or delay a
+//! warning.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -12,10 +13,10 @@ use std::time::Duration;
 
 /// The size limit of the queue of ordinary lines.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
-/// The size limit of the queue of request lines. The audit lines of a large transaction fit into
-/// it.
+/// The size limit of the queue of request lines. It is large enough for all audit lines of a large
+/// transaction.
 const MAX_REQUEST_BYTES: usize = 8 << 20;
-/// How long `push_in_order` waits for a write before it treats the reader as blocked.
+/// How long `push_in_order` waits for its line to be written.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) struct LineQueue {
@@ -71,7 +72,8 @@ impl LineQueue {
             return;
         }
 
-        // Waking the writer takes a system call, which a busy writer doesn't need.
+        // Wake the writer thread only if it has no request line left. Otherwise, it is busy and
+        // will find this line by itself, so the system call can be saved.
         if state.request_bytes == 0 {
             self.changed.notify_all();
         }
@@ -85,9 +87,9 @@ impl LineQueue {
         state.reported + state.lost
     }
 
-    /// Queues a line and waits briefly until it is written, which keeps the line in order with
-    /// other output to the same terminal. Doesn't wait if earlier ordinary lines are still
-    /// unwritten.
+    /// Queues a line, and waits briefly until it is written. The wait keeps the line in order with
+    /// the program's other output to the same terminal. There is no wait if the writer thread is
+    /// already behind with ordinary lines.
     pub(crate) fn push_in_order(&self, line: &[u8]) {
         let is_behind = self.state().bytes > 0;
         self.push(line);
@@ -104,9 +106,11 @@ impl LineQueue {
         );
     }
 
-    /// Runs the writer's loop, and never returns. Each line is passed to `write`, which returns
-    /// whether it succeeded. After lines were dropped, `report_loss` is called with their number
-    /// once a write succeeds and both queues are less than half full.
+    /// Runs the writer thread's loop, and never returns. Each line is passed to `write`, which
+    /// returns whether it succeeded.
+    ///
+    /// If lines were dropped, `report_loss` is called with their number. That call is delayed until
+    /// the output works again: a write has succeeded, and both queues are less than half full.
     pub(crate) fn drain(&self, mut write: impl FnMut(&[u8]) -> bool, report_loss: impl Fn(u64)) {
         loop {
             let waiting = self

@@ -2,8 +2,10 @@
 //! they are started without a cluster file.
 //!
 //! A local cluster is a directory with a cluster file, data and logs. The program that runs the
-//! cluster holds a lock on that directory. In a clone of Synod's repository, `up` runs the example
-//! cluster file instead, and locks the directory that contains the example.
+//! cluster holds a lock on that directory.
+//!
+//! Inside a Git clone of Synod's repository, `up` runs the example file `deploy/local.toml`
+//! instead. It then locks the directory of that file.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -39,16 +41,18 @@ pub fn claim(directory: &Path) -> io::Result<Option<File>> {
     // Retry, because [`find`] in another process may hold the lock for a moment.
     let claimed = retry_for_a_second(|| match directory.try_lock() {
         Err(TryLockError::WouldBlock) => None,
-        // Some file systems can't lock directories. A second instance still fails to start there,
-        // because its ports are in use.
+        // Continue without a lock if the file system can't lock directories. A second instance of
+        // the cluster still can't start, because the first one uses its ports.
         Ok(()) | Err(TryLockError::Error(_)) => Some(()),
     });
     Ok(claimed.map(|()| directory))
 }
 
-/// Returns the cluster file of the local cluster that is running, and prefers the `up --dev`
-/// cluster if several are. If none is running, returns the file of a stopped cluster. The example
-/// file of the surrounding repository clone is returned only while a supervisor runs it.
+/// Returns the cluster file of a local cluster.
+///
+/// A running cluster is preferred to a stopped one, and among running clusters, that of `up --dev`
+/// is preferred. Inside a clone of Synod's repository, the example file counts too, but only while
+/// a supervisor runs it.
 pub fn find() -> Option<PathBuf> {
     let [dev, regular, server] =
         [directory(true), directory(false), server_directory()].map(|directory| Some(directory?.join(FILE)));

@@ -2,9 +2,12 @@
 //!
 //! Several limits apply, and each counts different memory. The machine's RAM and a cgroup limit
 //! count resident pages. `RLIMIT_DATA` also counts stacks and the memory that the allocator
-//! retains, and `RLIMIT_AS` counts every mapping. The reported limit is the smallest of these
-//! limits. The reported use is that limit minus the smallest amount that is still free under any
-//! limit.
+//! retains, and `RLIMIT_AS` counts every mapping.
+//!
+//! This module reports them as a single limit, the smallest one. It adjusts the reported use so
+//! that the free amount is also the smallest under any limit. For example, if 30 of 100 MB are used
+//! under one limit and 180 of 200 MB under another, only 20 MB are free. The module then reports
+//! that 80 of 100 MB are used.
 //!
 //! Servers run only on Linux, so nothing is measured on other systems.
 
@@ -45,8 +48,8 @@ impl MemoryGauge {
         }
     }
 
-    /// Creates a gauge for a command-line tool, which reads the setting `memory_bytes` only from
-    /// the environment.
+    /// Creates a gauge for a command-line tool. The setting `memory_bytes` comes only from the
+    /// environment variable `SYNOD_MEMORY_BYTES`.
     pub fn of_tool() -> MemoryGauge {
         MemoryGauge::new(environment_override().and_then(|it| it.value.trim().parse().ok()))
     }
@@ -85,8 +88,8 @@ pub fn fit_allocator() {
     allocator::restart_with_settings(MemoryGauge::of_tool().usage().limit_bytes);
 }
 
-/// Returns `SYNOD_MEMORY_BYTES` as a settings override, for a program that doesn't read the general
-/// tuning settings from the environment.
+/// Returns the value of `SYNOD_MEMORY_BYTES` as an override of the setting `memory_bytes`. This is
+/// for programs, such as the gateway, that don't read all tuning settings from the environment.
 pub fn environment_override() -> Option<Override> {
     let value = std::env::var_os(VARIABLE)?.to_string_lossy().into_owned();
     Some(Override { source_name: VARIABLE.into(), key: Settings::MEMORY_KEY.into(), value })

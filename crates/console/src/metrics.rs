@@ -1,7 +1,8 @@
 //! Builds the `/metrics` page of a daemon or a gateway, in Prometheus' text format.
 //!
-//! Programs count in their own structures, and fill a page when they are scraped, so there is no
-//! registry. The `prometheus` crate encodes the page, and escapes label values and help texts.
+//! There is no global registry of metrics. Each program keeps its counters in its own data
+//! structures, and copies them into a new page for each scrape. The `prometheus` crate encodes the
+//! page, and escapes label values and help texts.
 
 use prometheus::TextEncoder;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
@@ -134,8 +135,8 @@ impl MetricsPage {
         self.gauge("process_max_fds", "Files and connections that it may open").value(max_files as f64);
     }
 
-    /// Adds all samples of `other` to this page. If `node` is given, it becomes the `node` label of
-    /// each of those samples that doesn't have that label yet.
+    /// Adds all samples of `other` to this page. If `node` is given, each added sample gets it as
+    /// its `node` label, unless the sample already has that label.
     #[doc(hidden)]
     pub fn merge(&mut self, other: MetricsPage, node: Option<&str>) {
         for mut family in other.families {

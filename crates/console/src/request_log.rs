@@ -1,8 +1,9 @@
-//! The slow request log, which the learner and the gateway of a process share.
+//! The slow request log: logs a warning for each request that takes longer than the setting
+//! `slow_request_ms`. If a process runs a learner and a gateway, they share this log.
 //!
-//! During an outage every request is slow, so the lines are rate-limited in fixed time windows.
-//! Each client may use only a part of a window's lines, so that a busy client doesn't hide the
-//! others.
+//! During an outage every request is slow, so only a limited number of lines is logged in each time
+//! window. Further requests are "suppressed": they are only counted. Each client may use only a
+//! part of a window's lines, so that a busy client doesn't hide the others.
 
 use std::net::IpAddr;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -40,7 +41,8 @@ pub struct Finished<'a> {
     pub user: &'a str,
     /// The client's address.
     pub client: IpAddr,
-    /// The request's key or key range. Present only if the log [has keys](SlowLog::has_keys).
+    /// The request's key or key range. Present only if the log is configured to [include
+    /// keys](SlowLog::has_keys).
     pub keys: Option<&'a LoggedKeys>,
     /// The size of the response.
     pub response_bytes: u64,
@@ -49,8 +51,8 @@ pub struct Finished<'a> {
 }
 
 impl SlowLog {
-    /// Enables the log if `slow_request_ms` is above 0 and this process has initialized server
-    /// logging.
+    /// Enables the log if the setting `slow_request_ms` is above 0. Does nothing unless this
+    /// process has already set up its server log.
     pub fn configure(settings: &Settings) {
         if settings.slow_request_ms > 0 && log::has_begun() {
             SLOW_LOG.get_or_init(|| SlowLog::new(settings));
@@ -83,7 +85,8 @@ impl SlowLog {
         self.has_keys
     }
 
-    /// Logs a slow request, or counts it as suppressed.
+    /// Logs a slow request. If the rate limit is reached, the request is only counted as
+    /// suppressed.
     #[cold]
     pub fn write(&self, request: &Finished<'_>) {
         let admitted =
@@ -125,7 +128,8 @@ struct RateLimit {
     lines: Vec<(&'static str, IpAddr, String)>,
     /// The total number of slow requests that were not logged.
     suppressed: u64,
-    /// How many of the `suppressed` requests have been reported in a later line.
+    /// How many of the `suppressed` requests the log has reported so far. Each line reports the
+    /// number that were suppressed since the previous line.
     reported: u64,
 }
 

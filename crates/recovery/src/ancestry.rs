@@ -1,13 +1,16 @@
-//! Checks whether an older state of a cluster is an ancestor of a newer state. This module does no
-//! I/O.
+//! Checks whether an older state of a cluster is an ancestor of a newer state, that is, whether the
+//! cluster went through the older state to reach the newer one. This module does no I/O.
 //!
-//! Two states can belong to different histories in two ways. A majority of the disks may have been
-//! rolled back before the cluster chose more values (S12: a disk that has lost votes must not
-//! count). Or a learner may have diverged (S7: all learners have the same state at a given slot).
+//! Two states of one cluster can belong to different histories for two reasons:
 //!
-//! If the chosen values between the two states have survived, they are applied to the older state,
-//! and the state hashes are compared. Otherwise, the keys may still reveal a fork: a key that the
-//! newer state hasn't modified since the older state's revision must be identical in both.
+//! - A majority of the disks was rolled back, and the cluster then chose other values for the same
+//!   slots. This breaks safety rule S12: a disk that has lost votes must not count.
+//! - A learner has diverged. This breaks safety rule S7: all learners have the same state at a
+//!   given slot.
+//!
+//! If the acceptors still have the chosen values between the two states, these values are applied
+//! to the older state, and the state hashes are compared. Otherwise, only the keys are compared. A
+//! key that hasn't been modified since the older state's revision must be identical in both states.
 
 use synod_protocol::ClusterVersion;
 use synod_protocol::command::Record;
@@ -24,14 +27,15 @@ const CHUNK_BYTES: u64 = 256 << 10;
 pub enum Ancestry {
     /// Applying the surviving chosen values to the older state yields the newer state.
     Proven,
-    /// The surviving votes don't connect the two states, but their keys are consistent.
+    /// The acceptors' votes don't cover the slots between the two states, so only the keys were
+    /// compared. They show no conflict.
     Possible,
     /// The two states belong to different histories.
     Refuted,
 }
 
-/// Checks whether `older` is an ancestor of `newer`. Both must be exact states of a learner,
-/// including the sessions and the state hash.
+/// Checks whether `older` is an ancestor of `newer`. Each must be exactly a state that a learner
+/// had, including the client sessions and the state hash.
 pub fn compare_states<S: Storage, T: Storage>(
     mut older: StateMachine<S>,
     newer: &StateMachine<T>,
@@ -53,16 +57,18 @@ pub fn compare_states<S: Storage, T: Storage>(
     }
 }
 
-/// Compares only the keys of two states. This also works for the end of an archive, which has no
-/// sessions and no state hash. It can refute ancestry, but never prove it.
+/// Compares only the keys of two states, which can refute ancestry but never prove it. This also
+/// works for a state that was rebuilt from an archive, and so has no client sessions and no state
+/// hash.
 pub(crate) fn compare_keys<S: Storage, T: Storage>(
     older: &StateMachine<S>,
     newer: &StateMachine<T>,
 ) -> Ancestry {
     let revision = older.revision();
 
-    // A key that was created by `revision` must exist in the older state. It must be identical
-    // there if it wasn't modified later, and otherwise have a lower version.
+    // Each key of the newer state that was created at or before `revision` must also exist in the
+    // older state. If the key hasn't been modified since, both records must be identical.
+    // Otherwise, the older record must have a lower version.
     let is_consistent = |key: &[u8], new: &Record| {
         let is_earlier = |old: Record| match new.stamp.modified <= revision {
             true => old.stamp == new.stamp && old.value == new.value,

@@ -1,8 +1,8 @@
-//! Decides which states a recovery loads into memory. Larger states are loaded into temporary
-//! stores on disk.
+//! Decides whether a disaster recovery may load a surviving state into memory. A state that is too
+//! large is loaded into a temporary store on disk instead.
 //!
-//! A recovery holds two states and the votes at the same time, so one state may use a quarter of
-//! the memory.
+//! One state may use only a quarter of the memory, because a recovery holds two states and the
+//! acceptors' votes at the same time.
 
 use synod_console::memory::MemoryGauge;
 use synod_engine::lsm;
@@ -27,14 +27,15 @@ impl Budget {
         memory_bytes <= self.0 / 4
     }
 
-    /// Whether a backup of this size may be loaded into memory. Very small keys need several times
-    /// as much space in memory as in the backup.
+    /// Whether a backup of this size may be loaded into memory. The state is assumed to be four
+    /// times as large as its backup, because very small keys need several times as much space in
+    /// memory.
     pub(crate) fn holds_backup(self, bytes: u64) -> bool {
         bytes <= MAX_BACKUP_BYTES.get() && self.holds_state(4 * bytes)
     }
 
-    /// The options of a temporary store. Its cache is small because every survivor may have its own
-    /// store.
+    /// The options of a temporary store. Its cache is small, because a store may be open for each
+    /// surviving state at the same time.
     pub(crate) fn store_options(self) -> lsm::Options {
         lsm::Options::with_cache(MAX_CACHE_BYTES.min(self.0 / 32))
     }

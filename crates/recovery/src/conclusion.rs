@@ -1,15 +1,18 @@
-//! The conclusion of a recovery: how much of its result is certain, and the report's lines about
-//! that result. It is saved with the result, so that a later recovery can repeat it.
+//! The conclusion of a disaster recovery: the final part of its report, which says what was
+//! recovered and what may be lost.
 //!
-//! The texts are only displayed, and all decisions use the other fields. These types are
-//! serialized, so changing them requires a new format number in `report_file`.
+//! `synod admin recover --save` saves the conclusion beside the recovered backup. A later recovery
+//! that starts from this backup repeats the conclusion in its own report.
+//!
+//! The strings in these types are only displayed, and never parsed. The types are serialized, so
+//! changing them requires a new format number in `report_file`.
 
 use serde::{Deserialize, Serialize};
 use synod_protocol::Slot;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Conclusion {
-    /// The last slot that is known to be certain.
+    /// The result is known to match the old cluster up to this slot.
     pub(crate) certain: Slot,
     pub(crate) passages: Vec<Passage>,
     /// The report's last line.
@@ -29,8 +32,9 @@ pub(crate) struct Passage {
 pub(crate) enum Kind {
     /// Always repeated.
     Finding,
-    /// The statement that no write is missing. It is repeated unless the later recovery discards
-    /// the writes of a newer cluster.
+    /// The statement that no write is missing. It is repeated, with one exception: the later
+    /// recovery has found a newer cluster, and the operator has chosen to discard that cluster's
+    /// writes.
     NothingMissing,
     /// Never repeated. This is advice, or a list that may be long.
     Detail,

@@ -1,4 +1,8 @@
 //! The errors of a disaster recovery.
+//!
+//! A recovery reads the *survivors* of the old cluster: running processes, data directories,
+//! backups and archives. It picks one surviving state as its *base*, and applies the acceptors'
+//! votes to it.
 
 use std::io;
 use std::path::PathBuf;
@@ -47,8 +51,8 @@ pub enum RecoveryError {
          was changed; name the survivors of one history only, and use --save on each to compare them"
     )]
     TwoHistories(String, String),
-    /// The best base is a backup that doesn't name its cluster, and nothing links it to the other
-    /// survivors. It may belong to a different cluster.
+    /// The best base is a backup that doesn't record its cluster's id, and nothing else shows that
+    /// it comes from the same cluster as the other survivors.
     #[error(
         "{0} leads further than the other survivors, but doesn't name its cluster, and nothing ties it to them; nothing was changed; \
          leave it out, or, if it is this cluster's, leave out the survivors that are older, and stop those that run"
@@ -73,7 +77,7 @@ pub enum RecoveryError {
          new cluster, start all its processes and run this again; otherwise restore that backup into a new cluster"
     )]
     Restoring,
-    /// This slot has a cluster version that only a newer release supports.
+    /// Applying this slot requires a cluster version that only a newer release supports.
     #[error(
         "slot {0} has a cluster version that this release doesn't support; nothing was changed; use the cluster's release"
     )]
@@ -84,7 +88,8 @@ pub enum RecoveryError {
          see `synod status`. If it is lost for good, first rescue what they have with --save FILE, or name other addresses with --into"
     )]
     Occupied(String),
-    /// Some survivors that aren't used are newer than the result.
+    /// Some survivors couldn't be used, but have newer data than the result, so their writes would
+    /// be lost.
     #[error("{what}; nothing was changed. {advice} To give up what they have, add --without {names}")]
     PassedOver {
         /// The unused survivors, each with the reason why it isn't used.

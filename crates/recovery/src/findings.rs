@@ -1,6 +1,10 @@
-//! Writes the recovery report for the operator. The report lists the survivors, and states which
-//! writes are certain, which may never have been acknowledged, and which may be missing.
-//! `deploy/docs/recovery.md` explains each line.
+//! Writes the report of a disaster recovery for the operator. `deploy/docs/recovery.md` explains
+//! each line.
+//!
+//! The report lists the *survivors* of the old cluster: running processes, data directories,
+//! backups and archives. It names the *base*, which is the surviving state on which the acceptors'
+//! votes were replayed. It then states which writes are *certain* (known to match the old cluster),
+//! which may never have been acknowledged, and which may be missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +22,8 @@ use crate::generations::{ForeignSurvivor, Generation, REVISION_BUMP};
 use crate::survivors::{LEFT_OUT, PassedOver, Survivors};
 use crate::votes::{Choice, known_positions};
 
-/// The maximum number of commands in each list of the short report.
+/// The maximum number of commands in each of the report's lists, unless the full report is
+/// requested.
 const SHOWN_COMMANDS: usize = 10;
 const NOTHING_MISSING: &str = "nothing: a quorum of the acceptors has survived";
 
@@ -51,23 +56,26 @@ pub(crate) struct Findings {
     pub(crate) survivors: String,
     /// The name and the slot of the base.
     pub(crate) base: (String, Slot),
-    /// Whether the base doesn't name its cluster, and is the only survivor.
+    /// Whether the base is the only survivor, and doesn't record which cluster it comes from.
     pub(crate) is_unidentified: bool,
-    /// If no part of the result is certain, not even the base, the reason.
+    /// The reason why nothing in the result is certain, not even the base. Normally `None`.
     pub(crate) doubt: Option<&'static str>,
     /// The running acceptors, each with its floor.
     pub(crate) floors: Vec<(AcceptorId, Slot)>,
-    /// If the replayed votes may have had different outcomes in the old cluster, the reason.
+    /// The reason why the replayed commands may have had different outcomes in the old cluster.
+    /// `None` if there is no such doubt.
     pub(crate) replay_doubt: Option<&'static str>,
     /// The requests that were refused during the replay, but may have succeeded in the old cluster.
     pub(crate) refused: Vec<String>,
     /// The report's line about the sites and priorities that the new cluster won't inherit.
     pub(crate) placement: String,
-    /// The number of revisions that the new cluster skips.
+    /// The number of revisions that the new cluster skips, so that it doesn't reuse the revisions
+    /// of lost writes.
     pub(crate) skip: u64,
     /// The report's lines about newer clusters that the operator has excluded with `--without`.
     pub(crate) given_up: String,
-    /// The conclusion of the earlier recovery that saved the base, if there was such a recovery.
+    /// If the base is a backup that an earlier recovery has saved, the conclusion of that
+    /// recovery's report.
     pub(crate) earlier: Option<Conclusion>,
     /// The values that the votes add to the base.
     pub(crate) choice: Choice,
@@ -110,8 +118,8 @@ pub(crate) fn list(survivors: &Survivors) -> String {
     text
 }
 
-/// Formats the line about a survivor of a different cluster. `result` describes the recovered
-/// state, if there is one.
+/// Formats the line that says why a survivor of a different cluster isn't used. `result` describes
+/// the recovered state, and is `None` if no state could be recovered.
 pub(crate) fn describe_foreign(foreign: &ForeignSurvivor, result: Option<&Generation>) -> String {
     let why = match result {
         _ if foreign.not_excluded.is_empty() => LEFT_OUT,
@@ -126,8 +134,8 @@ pub(crate) fn describe_foreign(foreign: &ForeignSurvivor, result: Option<&Genera
     describe_unused(&format!("{}: {why}", foreign.name))
 }
 
-/// Builds the error for unused survivors of the old cluster that reach beyond `last`, the result's
-/// last slot.
+/// Builds the error for survivors of the old cluster that couldn't be used, but have newer data
+/// than the result. `last` is the result's last slot.
 pub(crate) fn newer_survivors(survivors: &[&PassedOver], last: Slot) -> RecoveryError {
     let each = Vec::from_iter(survivors.iter().map(|it| format!("{} (slot {})", it.text, it.slot)));
     let labels = BTreeSet::from_iter(survivors.iter().map(|it| it.label.as_str()));
@@ -213,14 +221,17 @@ pub(crate) fn describe_unused(why: &str) -> String {
     line("not used", why)
 }
 
-/// Formats the line about an older state that the surviving votes don't connect to the base.
+/// Formats the line about an older state that isn't proven to be an ancestor of the base, because
+/// the votes between the two states are gone.
 pub(crate) fn describe_unlinked(name: &str) -> String {
     line("unlinked", format!("{name}: no votes lead from it to the base, so only their keys were compared"))
 }
 
-/// Describes the chosen slots after `last` whose values no survivor has. Returns `None` if there is
-/// no such gap. Otherwise, returns the line about the gap and a line of advice, which may be empty.
+/// Describes a gap after the slot `last`: slots that were chosen, but whose values no survivor has.
 /// `floors` are the floors of the running acceptors.
+///
+/// Returns a line about the gap and a line of advice, which may be empty. Returns `None` if there
+/// is no gap.
 pub(crate) fn describe_gap(
     last: Slot,
     choice: &Choice,
@@ -258,7 +269,8 @@ impl Findings {
         text + &conclusion.result
     }
 
-    /// The conclusion without its details, to be saved for a later recovery.
+    /// The conclusion of the report, without the advice and the lists of commands. It is saved so
+    /// that a later recovery can repeat it.
     pub(crate) fn conclusion_to_save(&self) -> Conclusion {
         let mut conclusion = self.conclusion(false);
         conclusion.passages.retain(|passage| passage.kind != Kind::Detail);
@@ -266,16 +278,16 @@ impl Findings {
     }
 
     fn conclusion(&self, is_full: bool) -> Conclusion {
-        // If the base comes from an earlier recovery, and the votes show nothing newer, the earlier
-        // conclusion still applies.
+        // If an earlier recovery has saved the base, and the votes show no newer slots, repeat the
+        // conclusion of that recovery.
         let adds_nothing = self.choice.values.is_empty() && self.choice.chosen <= self.base.1;
         let mut conclusion = match &self.earlier {
             Some(earlier) if adds_nothing => earlier.clone(),
             Some(_) | None => self.own_conclusion(is_full),
         };
 
-        // The old cluster's quorum proves nothing about the writes of a newer cluster, so the
-        // report must not claim that nothing is missing.
+        // If the operator has excluded a newer cluster, that cluster's writes are lost. So remove
+        // any claim that nothing is missing, which holds only for the old cluster.
         if !self.given_up.is_empty() {
             conclusion.passages.retain(|passage| passage.kind != Kind::NothingMissing);
             conclusion.add(Kind::Finding, self.given_up.clone());
@@ -372,8 +384,8 @@ fn list_commands<'a>(values: impl Iterator<Item = (Slot, &'a Value)>, is_full: b
     list_lines(lines, is_full)
 }
 
-/// Describes each request in a slot that would have changed something, but was refused according to
-/// `replies`.
+/// Describes the refused write requests in one slot. `replies` are the replies from applying
+/// `value`.
 pub(crate) fn describe_refused(slot: Slot, value: &Value, replies: &[Reply]) -> Vec<String> {
     let refusals = replies.iter().filter_map(|reply| match reply.outcome {
         Outcome::Refused(refusal) => Some(((reply.session, reply.sequence), refusal)),

@@ -1,21 +1,25 @@
-//! Determines which of several clusters descends from which. This module does no I/O.
+//! Determines which of several clusters descends from which, for a disaster recovery. This module
+//! does no I/O.
 //!
 //! Each restore or recovery creates a new cluster, or *generation*, from the state of an old
-//! cluster. After a second disaster, the survivors may belong to several generations. A cluster's
-//! lineage records the cluster that it was loaded from.
+//! cluster. After a second disaster, the *survivors* (the remaining processes, directories, backups
+//! and archives) may therefore belong to several generations. They are ordered by the following
+//! evidence:
 //!
-//! Below cluster version 4, there is no lineage. A recovered cluster is then recognized by its disk
-//! ids, which are derived from the old cluster's id. Other clusters are ordered by the timestamps
-//! of their states.
+//! - A cluster's lineage names the cluster that it was loaded from. Only clusters of cluster
+//!   version 4 or higher record a lineage.
+//! - The disk ids of a recovered cluster's acceptors are derived from the old cluster's id.
+//! - If neither of these helps, the timestamps of the states are compared.
 
 use synod_protocol::{ClusterId, DiskId, Lineage, Revision};
 
 /// The minimum number of revisions that a recovered cluster skips, so that it doesn't reuse the
-/// revision of a lost write. This covers more than 100 days at 100,000 writes per second.
+/// revision of a lost write. A cluster would need more than 100 days at 100,000 writes per second
+/// to use this many revisions.
 pub const REVISION_BUMP: u64 = synod_operator::restore::RECOVERY_SKIP;
 
-/// A cluster's id, which may be only partly known. A backup of cluster version 3 records only the
-/// low 32 bits.
+/// A cluster's id, which may be only partly known. A backup that was taken at cluster version 3
+/// records only the low 32 bits of the id.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartialClusterId {
     /// The low 32 bits of the id.
@@ -41,7 +45,7 @@ impl PartialClusterId {
     }
 }
 
-/// A cluster, as its survivors describe it.
+/// The facts that the survivors reveal about one cluster and its state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Generation {
     pub(crate) cluster: Option<PartialClusterId>,
@@ -74,8 +78,8 @@ impl Generation {
             .is_some_and(|old| self.disks.iter().any(|disk| disk.succeeds(old)))
     }
 
-    /// Whether this cluster was created by a recovery that produced `result`, and has finished
-    /// loading.
+    /// Whether this cluster has finished loading the recovered state `result`. If so, an earlier
+    /// run of the same recovery has created this cluster.
     pub(crate) fn is_recovered_from(&self, result: &Generation) -> bool {
         let skipped = result.revision.map(|revision| Revision(revision.0.saturating_add(REVISION_BUMP)));
         self.revision >= skipped
@@ -85,21 +89,25 @@ impl Generation {
     }
 
     /// Whether this cluster may have accepted writes after `result`, which is a state of a
-    /// different cluster.
+    /// different cluster. `is_running` says whether this cluster runs at the old cluster's
+    /// addresses.
     ///
-    /// This is true if this cluster descends from `result`, and false if `result` descends from
-    /// this cluster. If neither is known, it is true for a cluster that was restored or that runs
-    /// at the old cluster's addresses, unless the timestamps show that its state is no newer than
-    /// `result`.
+    /// The first rule that applies gives the answer:
+    ///
+    /// - Yes, if this cluster descends from `result`.
+    /// - No, if `result` descends from this cluster.
+    /// - No, if this cluster's timestamp is no later than that of `result`.
+    /// - Yes, if this cluster is running or was restored, and otherwise no.
     pub(crate) fn is_newer_than(&self, result: &Generation, is_running: bool) -> bool {
         let is_earlier = self.time_us.zip(result.time_us).is_some_and(|(own, result)| own <= result);
         self.descends_from(result)
             || (!result.descends_from(self) && !is_earlier && (is_running || self.is_restored))
     }
 
-    /// The number of revisions that a cluster loaded at revision `result` must skip, so that it
-    /// reuses no revision of this cluster. If this cluster's revision is unknown, it is assumed to
-    /// be `REVISION_BUMP` ahead.
+    /// The number of revisions that a new cluster must skip, so that it reuses no revision of this
+    /// cluster. The new cluster is loaded from a state with the revision `result`.
+    ///
+    /// If this cluster's revision is unknown, it is assumed to be `result` plus `REVISION_BUMP`.
     pub(crate) fn skip_after(&self, result: Revision) -> u64 {
         self.revision
             .map_or(REVISION_BUMP, |own| own.0.saturating_sub(result.0))
@@ -117,6 +125,6 @@ pub(crate) struct ForeignSurvivor {
     pub(crate) not_excluded: Vec<String>,
     pub(crate) generation: Generation,
     pub(crate) is_running: bool,
-    /// Whether its cluster is running with a quorum of acceptors and a learner that has the keys.
+    /// Whether the survivor's cluster is running, with a quorum of acceptors and a usable learner.
     pub(crate) is_healthy: bool,
 }

@@ -1,8 +1,10 @@
-//! Reads the votes in a stopped acceptor's journal.
+//! Reads the votes in a stopped acceptor's journal (its write-ahead log), for a disaster recovery.
 //!
-//! This recovers more than the acceptor itself would. It includes votes below the floor whose
-//! segments still exist. From a corrupt journal, it reads the part before the corruption, which is
-//! equivalent to the disk at an earlier time.
+//! This reads more than the acceptor itself would after a restart. It includes votes below the
+//! floor, if their segment files still exist. It also accepts a corrupt journal, and reads the part
+//! before the corruption. That part is simply the acceptor's state at an earlier time.
+//!
+//! A vote is marked as *held* if the journal shows that its value was chosen.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +21,8 @@ pub fn read_journal<D: Disk>(disk: D, after: Slot) -> Option<AcceptorVotes> {
     read(disk, after).0.map(|(_, votes)| votes)
 }
 
-/// Like [`read_journal`], but also returns the rest of the acceptor's state, and the error that
-/// stopped the reading, if any.
+/// Like [`read_journal`], but also returns the acceptor's `Head`, which is its state apart from the
+/// votes. If an error has stopped the reading, that error is returned too.
 pub(crate) fn read<D: Disk>(disk: D, after: Slot) -> (Option<(Head, AcceptorVotes)>, Option<Error>) {
     let mut last_head = None;
     let mut held = Slot::ZERO;
@@ -42,10 +44,13 @@ pub(crate) fn read<D: Disk>(disk: D, after: Slot) -> (Option<(Head, AcceptorVote
                 held = *now_held;
             }
         }
-        // Truncation raises the held prefix, but the votes that it passes may be for values that
-        // weren't chosen. They are therefore not marked as held.
+        // Truncation raises the held prefix to just below the new floor. Don't mark the votes for
+        // those slots as held: the slots were chosen, but possibly with other values than this
+        // acceptor voted for.
         JournalItem::Record { record: Record::Truncated { floor }, .. } => held = held.max(floor.previous()),
-        // The first segment's head was written before the acceptor joined its cluster.
+        // Each segment begins with a copy of the `Head`. The first segment's copy predates the
+        // acceptor's joining, so add the cluster to it here. A corrupt journal may have no later
+        // copy.
         JournalItem::Record { record: record @ Record::Joined { .. }, .. } => {
             last_head
                 .iter_mut()
@@ -65,8 +70,8 @@ pub(crate) fn read<D: Disk>(disk: D, after: Slot) -> (Option<(Head, AcceptorVote
         return (None, error);
     };
 
-    // Only an intact journal proves that the votes between its floor and its held prefix are for
-    // the chosen values.
+    // Mark the votes between the floor and the held prefix as held. This requires an intact
+    // journal, because a corrupt one doesn't prove that these votes are for the chosen values.
     if error.is_none() {
         let kept = votes.range_mut(head.floor..).take_while(|(slot, _)| **slot <= head.held);
         kept.for_each(|(_, vote)| vote.is_held = true);

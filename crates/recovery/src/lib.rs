@@ -2,11 +2,12 @@
 //! *survivors* of a cluster that has lost its quorum or all its learners. A survivor is a running
 //! process, a data directory, a backup or an archive.
 //!
-//! The newest surviving state is the *base*. The acceptors' votes for later slots are applied to it
-//! as Paxos Phase 1 would choose them ([`choose`]). A slot is *certain* if the result is known to
-//! match the old cluster up to that slot. The result is an ordinary backup, which is restored into
-//! a newly formed cluster. Survivors are only read, so a recovery can be repeated when more of them
-//! are found.
+//! The newest surviving state is the *base*. For each later slot, a value is picked from the
+//! acceptors' votes by the rule of Paxos Phase 1 ([`choose`]), and applied to the base. A slot is
+//! *certain* if the result is known to match the old cluster up to that slot.
+//!
+//! The result is an ordinary backup, which is restored into a newly formed cluster. Survivors are
+//! never modified, so a recovery can be repeated when more of them are found.
 //!
 //! | module | job |
 //! |---|---|
@@ -59,8 +60,8 @@ pub struct ExamineOptions {
     pub certain_only: bool,
     /// The survivors to exclude, given as names of running processes or as paths.
     pub without: Vec<String>,
-    /// The minimum number of revisions that the new cluster skips. This can only increase the
-    /// number that the recovery computes.
+    /// The minimum number of revisions that the new cluster skips, so that it doesn't reuse the
+    /// revisions of lost writes. If the recovery computes a higher number, that number is used.
     pub skipped_revisions: u64,
 }
 
@@ -69,8 +70,10 @@ pub struct ExamineOptions {
 /// archives at `paths`. With `certain_only`, votes that may never have been chosen are not applied.
 ///
 /// # Errors
-/// If the survivors belong to different clusters or histories, if no survivor has a state, if an
-/// unused survivor is newer than the result, or if the cluster needs no recovery.
+/// - The survivors belong to different clusters or histories.
+/// - No survivor has a state.
+/// - A survivor that couldn't be used is newer than the result.
+/// - The cluster needs no recovery.
 pub async fn examine(
     cluster: &Cluster,
     paths: &[PathBuf],
@@ -93,8 +96,8 @@ pub async fn examine_with(
     survivors.skip_revisions = options.skipped_revisions;
 
     let journals = paths::read_states(&mut survivors, paths)?;
-    // Read the directories before the running processes, because the directories determine which
-    // cluster is recovered.
+    // Read the directories first. Several clusters may have running processes, and the directories
+    // determine which of those clusters is recovered.
     let after = survivors.votes_needed_after();
     paths::read_journals(&mut survivors, &journals, after)?;
     running::read(&mut survivors, cluster).await?;

@@ -1,5 +1,8 @@
-//! Finds and reads the survivors that are files: data directories, backups and archives. They are
-//! never modified, so they may be on a read-only volume.
+//! Finds and reads the files that have survived a disaster: data directories, backups and archives.
+//! These *survivors* are never modified, so they may be on a read-only volume.
+//!
+//! Acceptors' directories provide votes. Each other survivor provides *candidate* states, one of
+//! which the recovery later picks as its starting point.
 
 use std::fs::{self, File};
 use std::io::{self, Seek};
@@ -23,7 +26,7 @@ use crate::survivors::{Candidate, Earlier, LEFT_OUT, Source, Survivors};
 use crate::votes::loaded_revision;
 
 /// The marker files that a learner creates if its state may differ from that of the other learners
-/// (S7).
+/// (which safety rule S7 forbids). A directory with such a file isn't used.
 const DIVERGENCE_MARKS: [&str; 2] = ["declared-wrong", "suspected-divergence"];
 
 /// The file in a data directory that stores the sites and priorities set by `synod admin place`.
@@ -37,9 +40,9 @@ const SEARCH_DEPTH: u32 = 3;
 enum Kind {
     /// An acceptor's data directory.
     Journal,
-    /// The data directory of a learner with the memory engine.
+    /// The data directory of a learner that keeps its keys in memory, and writes checkpoints.
     Checkpoints,
-    /// The data directory of a learner with the disk engine.
+    /// The data directory of a learner that keeps its keys in a store on disk.
     Store,
     /// An archive, with the low 32 bits of its cluster's id. The archive's file names begin with
     /// these bits.
@@ -56,7 +59,8 @@ pub(crate) fn read_states(
     survivors: &mut Survivors,
     paths: &[PathBuf],
 ) -> Result<Vec<PathBuf>, RecoveryError> {
-    // Each path that is found has the kind of its directory, or `None` if it is a backup file.
+    // Collect the survivors' paths. A directory is paired with its kind, and a backup file with
+    // `None`.
     let mut found = Vec::new();
     for path in paths {
         let failed = |error| RecoveryError::File(path.clone(), error);
@@ -104,8 +108,8 @@ pub(crate) fn read_states(
     Ok(journals)
 }
 
-/// Reads a directory that `--without` excludes. Only its cluster and revision are recorded, because
-/// the new cluster may have to skip that cluster's revisions.
+/// Reads a directory that `--without` excludes. Its data isn't used, but its cluster and revision
+/// are recorded. If that cluster is newer than the result, the new cluster must skip its revisions.
 fn leave_out(survivors: &mut Survivors, path: &Path, kind: Kind, name: &str) -> Outcome {
     let mut alone = Survivors::new(survivors.limits)?;
     // Ignore errors, because the operator may have excluded the directory for being unreadable.
@@ -138,8 +142,11 @@ fn leave_out(survivors: &mut Survivors, path: &Path, kind: Kind, name: &str) -> 
     Ok(Ok(()))
 }
 
-/// Searches `directory`, whose entries are `inside`, and its subdirectories for survivors. Any
-/// backup files and any unreadable subdirectories are only recorded in `survivors`, for the report.
+/// Searches `directory` and its subdirectories for data directories and archives, and adds them to
+/// `found`. `inside` lists the entries of `directory`.
+///
+/// Backup files and unreadable subdirectories aren't added. They are only recorded in `survivors`,
+/// for the report.
 fn search(
     survivors: &mut Survivors,
     (directory, inside): (&Path, &[PathBuf]),
@@ -155,8 +162,8 @@ fn search(
 
     for path in inside {
         let name = path.display().to_string();
-        // Skip an archive's `carried` directory. Its receipts have the same names as the archive's
-        // files, so it would look like a second archive.
+        // Skip an archive's `carried` subdirectory. For each file that the archiver has copied
+        // elsewhere, it has an empty file of the same name, so it would look like a second archive.
         if path.is_dir() && depth > 0 && !(kind.is_some() && path.ends_with("carried")) {
             match entries(path) {
                 Ok(inner) => search(survivors, (path, &inner), depth - 1, found),
@@ -184,9 +191,9 @@ fn kind_of(entries: &[PathBuf]) -> Option<Kind> {
             ("segment", true) => Some(Kind::Journal),
             ("checkpoint", true) => Some(Kind::Checkpoints),
             ("store", true) => Some(Kind::Store),
-            // An archive's base backup is named after the cluster (8 digits) and the slot (16
-            // digits). A backup that is named after its date also begins with 8 digits, but has no
-            // slot.
+            // An archive is recognized by its base backups. Their names begin with the cluster (8
+            // hex digits) and the slot (16 hex digits). Check both parts, because an ordinary
+            // backup that is named after its date also begins with 8 digits.
             _ if first.len() == 8 && rest.find('-') == Some(16) && rest.ends_with(".backup") => {
                 u32::from_str_radix(first, 16).ok().map(Kind::Archive)
             }
@@ -204,14 +211,16 @@ fn modified_us(path: &Path) -> u64 {
     since.map_or(0, |since| since.as_micros() as u64)
 }
 
-/// The lineage and the revision of a learner's state. The state doesn't contain the cluster's id.
+/// Describes a learner's state by its lineage and its revision. The cluster's id is left unknown,
+/// because the state doesn't contain it.
 fn generation_in<S: Storage>(machine: &StateMachine<S>) -> Generation {
     Generation { lineage: machine.lineage(), revision: Some(machine.revision()), ..Generation::default() }
 }
 
 fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let is_large = match conversion::contents(path) {
-        // A conversion to the disk engine was interrupted while it was deleting the checkpoints.
+        // The learner was being converted to a store on disk. The store is complete, but the
+        // conversion was interrupted while it was deleting the checkpoints.
         Ok(Contents::Store) => return read_store(survivors, path, name),
         Ok(Contents::Checkpoints { memory_bytes }) => !survivors.budget.holds_state(memory_bytes),
         // The attempt to read the checkpoints below will report the problem.
@@ -231,8 +240,9 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
     });
     let (time_us, generation, verified, source) = match read {
         Ok(Ok(read)) => read,
-        // Assume that the I/O error comes from writing the temporary copy. The survivor itself is
-        // then intact, so fail instead of skipping it.
+        // A large state is copied to a temporary store, so assume that writing this copy has
+        // failed. The survivor itself is then intact, and must not be skipped. Abort the recovery
+        // instead.
         Ok(Err(CheckpointError::Io { source, .. })) if is_large => {
             return Err(RecoveryError::Scratch(source));
         }
@@ -338,8 +348,8 @@ fn verify_backup(mut file: File, name: String) -> Result<Candidate, Box<dyn std:
     Ok(Candidate { generation, origin, quota_bytes, ..state })
 }
 
-/// Reads the facts from the report file beside a backup. A corrupt report doesn't stop the
-/// recovery, because there may be no other copy.
+/// Reads the report file that an earlier recovery has saved beside `backup`, if there is one. A
+/// corrupt report is skipped instead of aborting the recovery, because there may be no intact copy.
 fn read_facts(survivors: &mut Survivors, backup: &Path) -> Result<Option<Facts>, RecoveryError> {
     let report = report_file::path_of(backup);
     match report_file::read(backup) {
@@ -362,7 +372,7 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     };
 
     let facts = read_facts(survivors, path)?.filter(|facts| facts.checksum == state.generation.checksums[0]);
-    // Release 0.1.1 records the cluster's full id only in the report.
+    // If release 0.1.1 has saved the backup, only the report has the cluster's full id.
     let cluster = facts.as_ref().and_then(|facts| facts.cluster);
     state.generation.cluster = cluster.map(PartialClusterId::from).or(state.generation.cluster);
 
@@ -390,9 +400,9 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     Ok(Ok(()))
 }
 
-/// Reports the backup files that the directory search has found, but that the operator hasn't
-/// named. These backups are never used, but may show that newer data exists. For most of them, only
-/// the header is read.
+/// Reports the backup files that were found in a directory, but weren't named on the command line.
+/// These backups are never used, but they may reveal that the result lacks newer data. For most of
+/// them, only the header is read.
 pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<PartialClusterId>) {
     const WHY: &str = "a backup is used only if it is named itself";
     for path in std::mem::take(&mut survivors.unnamed_backups) {
@@ -404,8 +414,11 @@ pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<Pa
             continue;
         }
 
-        // Returns whether the backup belongs to the old cluster, whether a recovery saved it,
-        // whether its cluster was restored, and its slot.
+        // Reads the backup's header, and returns:
+        // - whether the backup belongs to the old cluster,
+        // - whether a recovery has saved it,
+        // - whether its cluster was created by a restore,
+        // - its slot.
         let head = || {
             let mut reader = backup::Reader::open(&path).ok()?;
             while reader.records().ok()?.is_some_and(|records| records.is_empty()) {}
@@ -415,8 +428,9 @@ pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<Pa
         let is_left_out = survivors.leaves_out_path(&path);
         match head() {
             Some((true, false, _, slot)) if !is_left_out => survivors.pass_over((&name, &name), slot, WHY),
-            // The backup belongs to a different, restored cluster, which may descend from the old
-            // cluster.
+            // The backup belongs to a different cluster, which was created by a restore. That
+            // cluster may descend from the old one and have newer writes, so read the whole backup
+            // to find out.
             Some((false, _, true, _)) => {
                 match File::open(&path).ok().and_then(|file| verify_backup(file, title).ok()) {
                     Some(Candidate { name: title, generation, .. }) => {
@@ -437,8 +451,12 @@ pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<Pa
     }
 }
 
-/// Adds up to three candidate states from an archive: its newest base backup, the slot of its
-/// newest `.state` file, and its end. The first two are exact, because they include the sessions.
+/// Adds up to three candidate states from an archive:
+///
+/// - The newest base backup.
+/// - The state at the slot of the newest `.state` file. That file has the parts of the state other
+///   than the keys, such as the client sessions.
+/// - The state after the last archived change. Unlike the other two, it lacks the client sessions.
 fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, low_bits: u32) -> Result<(), String> {
     let on_flaw = |flaw| survivors.skip(&format!("a part of {name}"), flaw);
     let (file, replay) = salvage(path, on_flaw).map_err(|error| error.to_string())?;
@@ -464,7 +482,7 @@ fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, low_bits: u3
         survivors.states.push(state.dated(date.filter(|_| end <= exact_slot)));
     }
 
-    // The changes after the last exact state reach a higher slot, but lack the sessions.
+    // If the archive has changes after those two states, add its end as a candidate too.
     if end > exact_slot {
         let state =
             Candidate::new(format!("the archive {name}"), Source::Archive(file, Box::new(replay)), end);

@@ -1,6 +1,14 @@
-//! Computes the recovered state. It loads the best base, checks it against the other survivors,
-//! applies the votes with the same state machine that learners use, and writes the result as a
-//! backup. If a base is unusable, the next best base is tried.
+//! Computes the result of a disaster recovery from the *survivors*: the old cluster's remaining
+//! processes, directories, backups and archives.
+//!
+//! The best surviving state is loaded as the *base*, and checked against the other survivors. The
+//! acceptors' votes are then applied to it, with the same state machine that learners use. The
+//! result is written as a backup. If a base is unusable, the next best one is tried.
+//!
+//! - A slot is *certain* if the result is known to match the old cluster up to that slot.
+//! - A state is *exact* if the old cluster's learners had precisely that state, including the
+//!   client sessions.
+//! - An acceptor *holds* a value if it has voted for the value, and knows that it was chosen.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Seek};
@@ -30,14 +38,15 @@ use crate::votes::{AcceptorVotes, choose, has_quorum, newest_rosters};
 
 /// The chunk size of the resulting backup, in bytes.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// A later slot's timestamp may be this many microseconds earlier than that of an earlier slot,
-/// because the leaders' clocks differ.
+/// The tolerated difference between the clocks of two leaders, in microseconds. A slot's timestamp
+/// may be this much earlier than the timestamp of a preceding slot.
 const CLOCK_TOLERANCE_US: u64 = 5_000_000;
-/// The report's reasons why no part of a base is certain.
+/// The explanations that the report gives if no part of the base is certain.
 const UNTIED: &str = "the backup doesn't name its cluster, and nothing ties it to the other survivors: make sure that it is this cluster's";
 const NO_REPORT: &str = "a recovery has saved this backup, and only its report says how much is certain: put that beside it, as FILE.report";
 
-/// The report's reasons why replayed votes may have different outcomes than in the old cluster.
+/// The explanations that the report gives if the replayed commands may have had different outcomes
+/// in the old cluster.
 const INFERRED: &str = "the archive lacks the sessions, the size limit and the leases' owners of its last moment, so a retried or refused \
                         write may count; and the last ones were perhaps never acknowledged";
 const UNLINKED: &str =
@@ -57,14 +66,16 @@ enum Loaded {
 struct Rebuilt {
     findings: Findings,
     generation: Generation,
-    /// Writes the state as a backup with the given origin, and returns the file and its checksum.
+    /// Writes the state as a backup, and returns the file and its checksum. The argument is
+    /// recorded in the backup, and says where the state comes from.
     write: Box<dyn FnOnce(SnapshotOrigin) -> io::Result<(File, u64)> + Send>,
 }
 
 /// Checks the survivors, and builds the result from the best usable base.
 pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Result<Rescue, RecoveryError> {
-    // An etcd snapshot that doesn't name a Synod cluster has no slot number either, so it can't be
-    // combined with other survivors.
+    // A snapshot in etcd's format has a slot number only if it also names a Synod cluster. Without
+    // a slot number, it can't be combined with votes or compared with other states, so it is used
+    // only if it is the sole survivor.
     let is_alone = survivors.states.len() == 1 && survivors.cluster.is_none();
     let has_no_slot = |state: &mut Candidate| {
         matches!(state.source, Source::Snapshot(..)) && !state.is_identified && !is_alone
@@ -85,8 +96,8 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
         states.push(Candidate::new("the first slot".into(), Source::Empty, Slot::ZERO));
     }
 
-    // A learner has applied the slots up to `applied`, so they were chosen even if that learner's
-    // state turns out to be unusable.
+    // Remember the highest slot that any learner has applied. Even if that learner's state turns
+    // out to be unusable, the report must show that the slots up to there were chosen.
     let applied = states.iter().filter(|state| state.hash.is_some()).map(|state| state.slot).max();
     let dates = Vec::from_iter(states.iter().filter(|it| it.is_dated).map(|it| (it.slot, it.time_us)));
 
@@ -146,9 +157,10 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
     Err(RecoveryError::NoState(text.trim_end().into()))
 }
 
-/// Writes the result as a backup, or fails if an unused survivor is newer than the result. `found`
-/// has the report's lines about the usable survivors. `original` is the base's backup file, if no
-/// vote was applied to it.
+/// Writes the result as a backup. Fails instead if an unused survivor is newer than the result.
+///
+/// `found` has the report's lines about the usable survivors. `original` is the backup file from
+/// which the base was loaded, and is present only if no vote was applied.
 fn conclude(
     survivors: Survivors,
     found: String,
@@ -168,15 +180,16 @@ fn conclude(
         it.generation.cluster.zip(generation.cluster).is_some_and(|(it, own)| it.matches(own))
     };
 
-    // A cluster is "given up" if it may be newer than the result, but the operator has excluded its
-    // survivor.
+    // A different cluster is "given up" if it may have newer writes than the result, but the
+    // operator has excluded it with `--without`.
     let is_given_up = |it: &&ForeignSurvivor| {
         it.not_excluded.is_empty() && !is_own(it) && it.generation.is_newer_than(&generation, true)
     };
     let given_up = Vec::from_iter(survivors.foreign_survivors.iter().filter(is_given_up));
     findings.given_up = findings::describe_given_up(&given_up);
 
-    // Skip the revisions of clusters that are given up, so that fencing tokens keep increasing.
+    // The new cluster must also skip the revisions that those clusters have used. Clients use
+    // revisions as fencing tokens, which must keep increasing.
     let skips = given_up.iter().map(|it| it.generation.skip_after(findings.last.revision));
     let skip = skips.chain([survivors.skip_revisions, base.origin.skip]).fold(REVISION_BUMP, u64::max);
 
@@ -190,8 +203,8 @@ fn conclude(
     generation.checksums.push(checksum);
     generation.checksums.extend(base.generation.checksums.iter().filter(|_| original.is_some()));
 
-    // A newer cluster that isn't excluded is an error, unless it is a healthy cluster that an
-    // earlier run of the same recovery has created.
+    // Fail if a newer cluster exists that the operator hasn't excluded. The exception is a healthy
+    // cluster that an earlier run of this same recovery has created.
     let newer = survivors
         .foreign_survivors
         .iter()
@@ -212,8 +225,8 @@ fn conclude(
         + &findings.survivors;
     findings.skip = skip;
 
-    // The new cluster inherits the old cluster's predecessors, so that their members also stop if
-    // they contact it.
+    // Pass the old cluster's predecessors (the clusters that it has replaced) on to the new
+    // cluster. A member of any predecessor then stops if it contacts the new cluster.
     let rosters = newest_rosters(&survivors.acceptors);
     let saved = survivors.predecessors.iter().find(|(cluster, _)| Some(*cluster) == origin.cluster_id);
     let mut predecessors = saved.map_or_else(|| rosters.now.predecessors(), |(_, all)| all.clone());
@@ -266,8 +279,11 @@ async fn load(state: &mut Candidate, survivors: &Survivors) -> Result<Loaded, Un
     Ok(Loaded::Memory(read(&file, changes, limits, MemoryStorage::default())?.into()))
 }
 
-/// Reads a backup into an empty storage. For an archive, `changes` has the changes to apply to the
-/// backup, and optionally the `.state` file with the rest of the state at the end of these changes.
+/// Reads a backup into an empty storage.
+///
+/// For an archive, `changes` has the archived changes, which are applied to the backup. It may also
+/// have a `KeylessState`, which supplies the client sessions and the other parts of the state apart
+/// from the keys.
 fn read<S: Storage>(
     mut file: &File,
     changes: Option<(Replay, Option<KeylessState>)>,
@@ -292,7 +308,8 @@ fn read<S: Storage>(
         let mut machine = match keyless.flatten() {
             Some(keyless) => loader.finish_exactly(limits, &keyless.chunks)?,
             // Load without a storage quota, because the quota may have been raised since the
-            // backup. If in doubt, it is better to keep a write.
+            // backup. An outdated quota would refuse replayed writes that had succeeded, which is
+            // worse than keeping a write that was refused.
             None => loader.finish(limits, (end.unwrap_or(applied), revision), rights, None),
         };
         machine.add_etcd_passwords(etcd_passwords);
@@ -332,7 +349,8 @@ impl Plan<'_> {
     /// Checks the base against the other survivors, and applies the votes.
     ///
     /// The outer error aborts the recovery. The inner error only rules out this base, and leaves
-    /// `others` unchanged. On success, the sources of `others` may have been consumed.
+    /// `others` unchanged. After a success, the states in `others` may no longer be loadable,
+    /// because each can be loaded only once.
     async fn run<S: Storage + Send + 'static>(
         &self,
         machine: StateMachine<S>,
@@ -349,7 +367,8 @@ impl Plan<'_> {
             return Ok(Err(why.into()));
         }
 
-        // The base is "tied" if there is reason to believe that it belongs to the old cluster.
+        // The base is "tied" to the old cluster if it is known to belong to that cluster, if it is
+        // the only survivor, or if it shares a session with the votes.
         let is_tied = self.base.is_identified || self.is_alone || self.has_voted_session(&machine);
         let doubt = match &self.base.earlier {
             _ if !is_tied => Some(UNTIED),
@@ -386,8 +405,9 @@ impl Plan<'_> {
             lineage: machine.lineage().or(self.base.generation.lineage),
             disks: self.survivors.acceptors.iter().map(|acceptor| acceptor.disk.id).collect(),
             revision: Some(machine.revision()),
-            // Below cluster version 3, the state has no timestamp. Use the report's time, unless
-            // that may be only a file's modification time.
+            // Below cluster version 3, the state has no timestamp of its own. Fall back on the time
+            // that the report shows, but only if that is a slot's timestamp (`is_dated`). A file's
+            // modification time isn't used.
             time_us: machine.time_us().or(self.base.is_dated.then_some(findings.last.time_us)),
             ..Generation::default()
         };
@@ -397,8 +417,8 @@ impl Plan<'_> {
 
     /// Checks that the cluster's older states are ancestors of the base.
     ///
-    /// Returns the report's lines about states whose ancestry can't be proven, and whether the
-    /// votes were proven to lead from some older state to the base.
+    /// Returns the report's lines about the states for which this can't be proven. Also returns
+    /// whether replaying the votes on some older state has reproduced the base.
     async fn compare<S: Storage>(
         &self,
         base: &StateMachine<S>,
@@ -406,8 +426,9 @@ impl Plan<'_> {
     ) -> Result<(String, bool), RecoveryError> {
         let needs_comparison = |other: &&mut Candidate| {
             let is_same = other.hash == Some(base.state_hash());
-            // The empty state at slot 0 requires a replay of the whole log. That is only worthwhile
-            // if the base has no timestamp to compare with the votes.
+            // Comparing with the empty state at slot 0 means replaying the whole log. Skip this if
+            // the base has a timestamp, because `check_last_vote` can then check the base against
+            // the votes.
             let is_older =
                 other.slot <= base.applied() && (other.slot > Slot::ZERO || base.time_us().is_none());
             other.is_identified && other.certain_slot() >= other.slot && is_older && !is_same
@@ -434,8 +455,8 @@ impl Plan<'_> {
                     };
                     return Err(RecoveryError::TwoHistories(name, self.base.name.clone()));
                 }
-                // Report this only for a learner's state. It is normal that the votes don't reach
-                // back to a backup.
+                // Mention the missing proof only for a learner's state. For a backup, it is normal
+                // that the acceptors have discarded the votes that follow it.
                 Ancestry::Possible if other.hash.is_some() => {
                     lines += &findings::describe_unlinked(&other.name)
                 }
@@ -454,7 +475,8 @@ impl Plan<'_> {
     ) -> Result<Ancestry, RecoveryError> {
         self.check_last_vote(state, &machine)?;
         Ok(if machine.applied() > base.applied() {
-            // A running learner has applied more slots since it reported its status.
+            // `machine` comes from a running learner, which has advanced beyond the base since it
+            // reported its status. It therefore can't be compared with the base.
             Ancestry::Possible
         } else if state.is_exact() && self.base.is_exact() {
             compare_states(machine, base, &self.survivors.acceptors)
@@ -477,9 +499,9 @@ impl Plan<'_> {
     /// Applies the votes to the base.
     ///
     /// - `is_certain` says whether the whole base is certain.
-    /// - `doubt` is set if no part of the base is certain, and gives the reason.
-    /// - `replay_doubt` is set if the votes may have had different outcomes in the old cluster, and
-    ///   gives the reason.
+    /// - `doubt` is the reason why no part of the base is certain, if that is the case.
+    /// - `replay_doubt` is the reason why the replayed commands may have had different outcomes in
+    ///   the old cluster, if that is the case.
     fn apply<S: Storage>(
         &self,
         mut machine: StateMachine<S>,
@@ -490,13 +512,15 @@ impl Plan<'_> {
         let base = machine.applied();
         let mut choice = choose(base, &self.survivors.acceptors);
 
-        // In two cases, even a quorum can't prove that no write is missing. If no acceptor has
-        // reached the base's slot, the acceptors were rolled back. If the base is uncertain, it may
-        // have applied a value other than the chosen one.
+        // The votes of a quorum normally prove that no acknowledged write is missing
+        // (`is_complete`). There are two exceptions:
+        // - No acceptor has reached the base's slot, so the acceptors were rolled back.
+        // - The base is uncertain, so it may have applied a value that wasn't chosen.
         choice.is_complete &= self.is_voted(base) && is_certain;
 
-        // If the base lacks the sessions, infer them from the chosen values that lead up to the
-        // base without a gap.
+        // The replay needs the client sessions in order to recognize retries. If the base lacks
+        // them, infer them from the chosen values before it, going as far back as the acceptors
+        // hold those values without a gap.
         let mut sessions = self.base.lacks_sessions().then(|| AssumedSessions::new(base));
         if let Some(sessions) = &mut sessions {
             let first = (1..=base.0).rev().map(Slot).take_while(|slot| self.held(*slot).is_some()).last();
@@ -546,8 +570,8 @@ impl Plan<'_> {
             self.keep_quota(&mut machine, &choice.values[..(last.slot.0 - base.0) as usize]);
         }
 
-        // If a vote may have had a different outcome in the old cluster, an acknowledged write may
-        // be missing.
+        // If the replay may differ from what the old cluster did, it may have dropped an
+        // acknowledged write. The report then must not claim that nothing is missing.
         choice.is_complete &= replay_doubt.is_none() && (self.base.is_exact() || choice.values.is_empty());
         let findings = Findings {
             survivors: String::new(),
@@ -574,8 +598,11 @@ impl Plan<'_> {
         Ok((findings, machine))
     }
 
-    /// Sets the last known storage quota on a state that was loaded without one, such as the end of
-    /// an archive. Does nothing if one of the `applied` values has set the quota.
+    /// Sets the storage quota of a state that was loaded without a quota, such as the end of an
+    /// archive. Does nothing if one of the `applied` values has already set the quota.
+    ///
+    /// The quota comes from the last command that set it before the base, if the acceptors still
+    /// hold that command. Otherwise, it comes from the base's file.
     fn keep_quota<S: Storage>(&self, machine: &mut StateMachine<S>, applied: &[Value]) {
         let quota_in = |value: &Value| {
             let calls = commands(value.bytes()).flatten().filter_map(Command::unsigned);
@@ -595,11 +622,12 @@ impl Plan<'_> {
         }
     }
 
-    /// Whether the votes continue the same history as the state, as far as the two overlap.
+    /// Whether the acceptors' votes belong to the same history as the state.
     ///
-    /// This checks the last chosen value at or before the state's slot that isn't a no-op. That
-    /// value must have the state's timestamp, or contain a command that left a reply or a session
-    /// in the state. Returns true if no such value has survived.
+    /// The check uses the last value that the state should have applied, ignoring no-ops. That
+    /// value must have left a trace in the state: its timestamp, a cached reply to one of its
+    /// commands, or a session that it opened. If no acceptor holds that value, nothing can be
+    /// checked, and the result is true.
     fn is_continued<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
         let mut overlap =
             (1..=machine.applied().0).rev().map_while(|slot| Some((Slot(slot), self.held(Slot(slot))?)));
@@ -616,9 +644,9 @@ impl Plan<'_> {
             || commands(value.bytes()).flatten().filter_map(Command::unsigned).any(is_applied)
     }
 
-    /// Whether a surviving vote opened one of the state's sessions. This proves that the state
-    /// belongs to the acceptors' cluster, because a session's nonce is random, and restores don't
-    /// preserve sessions.
+    /// Whether the state has a session that was opened by a command in the acceptors' votes. If so,
+    /// the state belongs to the acceptors' cluster. No other cluster can have the same session,
+    /// because each session is opened with a random nonce, and a restore doesn't copy sessions.
     fn has_voted_session<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
         let votes = self.survivors.acceptors.iter().flat_map(|acceptor| acceptor.votes.values());
         let mut all =
@@ -639,8 +667,9 @@ impl Plan<'_> {
         self.survivors.acceptors.iter().any(|it| it.held >= slot || it.votes.range(slot..).next().is_some())
     }
 
-    /// The name of an acceptor whose chosen value for the state's last slot differs from the value
-    /// that the state has applied. The values are compared by their timestamps in microseconds.
+    /// The name of an acceptor that contradicts the state. Such an acceptor holds a value for the
+    /// state's last slot, but the state has applied a different value. The two values are compared
+    /// only by their timestamps, which are in microseconds.
     fn contradicting_acceptor<S: Storage>(&self, machine: &StateMachine<S>) -> Option<&str> {
         let applied = machine.time_us()?;
         let differs = |acceptor: &AcceptorVotes| {
@@ -654,10 +683,11 @@ impl Plan<'_> {
             .map(|index| self.survivors.acceptor_names[index].as_str())
     }
 
-    /// Whether the state's timestamp is earlier than that of a lower slot of the old cluster.
+    /// Whether the state has a higher slot but an earlier timestamp than some vote or other
+    /// surviving state.
     ///
-    /// This detects a backup from before a restore, because a restored cluster starts at the first
-    /// slot again. For example, Monday's backup at slot 900 can't belong to a cluster that chose
+    /// Such a state probably comes from an earlier cluster, because a restored cluster starts at
+    /// slot 1 again. For example, Monday's backup at slot 900 can't belong to a cluster that chose
     /// slot 50 on Tuesday.
     fn is_older<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
         let Some(own_us) = machine.time_us() else { return false };
@@ -665,8 +695,8 @@ impl Plan<'_> {
             let mut earlier = acceptor.votes.range(..machine.applied()).rev();
             earlier.find_map(|(slot, vote)| Some((*slot, time_of(&vote.value)?)))
         });
-        // If an acceptor holds the state's own slot with a timestamp, `contradicting_acceptor`
-        // compares the two directly, which is more reliable than clocks.
+        // Don't rely on clocks if an acceptor holds a timestamped value for the state's own slot.
+        // `contradicting_acceptor` then compares that value with the state, which is more reliable.
         self.held(machine.applied()).and_then(time_of).is_none()
             && votes.chain(self.dates.iter().copied()).any(|(slot, time_us)| {
                 slot < machine.applied() && time_us > own_us.saturating_add(CLOCK_TOLERANCE_US)

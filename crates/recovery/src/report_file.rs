@@ -1,11 +1,15 @@
-//! Reads and writes `FILE.report`, which `synod admin recover --save FILE` stores beside the
-//! backup. When a second command later loads the backup, the report file provides the facts that
-//! the first command had found. The backup itself is marked as rescued, so no part of it counts as
-//! certain without the report file.
+//! Reads and writes `FILE.report`, the report of a disaster recovery.
+//! `synod admin recover --save FILE` stores it beside the recovered backup `FILE`.
 //!
-//! The file begins with the human-readable report. Programs read its last line, which has the form
-//! ` facts FORMAT XXH3 JSON`. Releases up to 0.1.3 skip that line because it is indented, and parse
-//! the human-readable report instead.
+//! A recovered backup may contain writes that the old cluster never acknowledged, and only the
+//! report says up to which slot the backup is reliable. A later `synod admin recover FILE`
+//! therefore reads the report. If the report is missing, that command treats the whole backup as
+//! uncertain.
+//!
+//! The file begins with the human-readable report. Programs read only its last line, which has the
+//! form ` facts FORMAT XXH3 JSON`: a format number, a checksum of the JSON, and `Facts` as JSON.
+//! Releases up to 0.1.3 skip that line because it is indented, and parse the human-readable report
+//! instead.
 
 mod released_prose;
 #[cfg(test)]
@@ -32,7 +36,8 @@ pub(crate) struct Facts {
     pub(crate) cluster: Option<ClusterId>,
     /// The earlier clusters from which the old cluster descends.
     pub(crate) predecessors: Predecessors,
-    /// `None` if the report was written by an earlier release and is truncated.
+    /// The report's statements about which writes are certain and which may be missing. This is
+    /// `None` only for a truncated report of release 0.1.3 or earlier, whose text has to be parsed.
     pub(crate) conclusion: Option<Conclusion>,
 }
 
@@ -67,8 +72,9 @@ pub(crate) fn encode(facts: &Facts, report: &str) -> String {
 /// Reads the facts from the report file beside `backup`, if there is one. The caller must compare
 /// the checksum, because the report may belong to a different backup.
 pub(crate) fn read(backup: &Path) -> Result<Option<Facts>, FactsError> {
-    // A missing or unreadable file is not an error. The backup is marked as rescued, so the caller
-    // can detect that its report is missing.
+    // A missing or unreadable file is not an error, because ordinary backups have no report. A
+    // backup that a recovery has saved has the flag `is_rescued`, so the caller can tell when a
+    // report should exist.
     std::fs::read(path_of(backup)).map_or(Ok(None), |bytes| decode(&bytes))
 }
 
@@ -93,9 +99,9 @@ fn decode(bytes: &[u8]) -> Result<Option<Facts>, FactsError> {
     serde_json::from_str(json).map(Some).map_err(|_| FactsError::Damaged)
 }
 
-/// Reads the report file beside `backup`. Returns the backup checksum that it records, and the
-/// earlier clusters from which the old cluster descends. Returns `None` if the report is missing or
-/// unusable.
+/// Reads the report file beside `backup`. Returns the checksum of the backup that the report
+/// describes, and the predecessors of that backup's cluster (the clusters that it has replaced).
+/// Returns `None` if the report is missing or unusable.
 pub fn read_predecessors(backup: &Path) -> Option<(u64, Predecessors)> {
     read(backup).ok().flatten().map(|facts| (facts.checksum, facts.predecessors))
 }

@@ -1,4 +1,6 @@
-//! The result of a recovery, which can be saved as a backup or restored into a new cluster.
+//! The result of a disaster recovery, which can be saved as a backup or restored into a new
+//! cluster. It is computed from the *survivors*: the old cluster's remaining processes,
+//! directories, backups and archives.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -32,18 +34,19 @@ pub struct Rescue {
     pub(crate) rosters: Rosters,
     /// The earlier clusters from which the old cluster descends.
     pub(crate) predecessors: Predecessors,
-    /// The recovered state, as a backup that is marked as rescued.
+    /// The recovered state, as a backup in a temporary file.
     pub(crate) backup: File,
     /// The checksum of `backup`.
     pub(crate) checksum: u64,
-    /// The operator's backup file, if the result adds nothing to it. That file is then loaded
-    /// instead of `backup`, so that an interrupted restore can be resumed by a recovery, and vice
-    /// versa.
+    /// The backup file that the operator has named, if the recovery has added nothing to it. That
+    /// file is then loaded instead of `backup`. `synod restore` would load the same file, so either
+    /// command can resume a load that the other has begun.
     pub(crate) original: Option<File>,
-    /// The number of revisions that the new cluster skips.
+    /// The number of revisions that the new cluster skips, so that it doesn't reuse the revisions
+    /// of lost writes.
     pub(crate) skip: u64,
-    /// The running cluster that an earlier run of the same recovery has created, if that cluster
-    /// has accepted writes since.
+    /// A running cluster that an earlier run of the same recovery has created. Present only if that
+    /// cluster has accepted writes since, which makes this result outdated.
     pub(crate) successor: Option<ForeignSurvivor>,
 }
 
@@ -53,7 +56,8 @@ impl Rescue {
         self.findings.text(false)
     }
 
-    /// The text of the report file, which also lists every affected key.
+    /// The report for the report file. Unlike `report`, it doesn't truncate the lists of affected
+    /// keys.
     #[doc(hidden)]
     pub fn full_report(&self) -> String {
         self.findings.text(true)
@@ -131,8 +135,9 @@ impl Rescue {
         self.successor.as_ref().map_or(Ok(()), |successor| Err(findings::newer_clusters(&[successor])))
     }
 
-    /// If the same recovery has already finished and its cluster is running at the addresses of
-    /// `new`, returns that cluster's id and current revision. Changes nothing.
+    /// Checks whether an earlier run of this recovery has already loaded the result into a cluster
+    /// that runs at the addresses of `new`. If so, returns that cluster's id and current revision.
+    /// Changes nothing.
     pub async fn finished_in(&self, new: &Cluster) -> Option<(ClusterId, Revision)> {
         running::survey(new).await.0.iter().find_map(|group| {
             let generation = group.generation();
@@ -147,9 +152,10 @@ impl Rescue {
 
     /// Returns the old cluster's id if that cluster is still running with a quorum and its keys.
     ///
-    /// This probes the addresses in the surviving acceptors' rosters. If no roster has survived, it
-    /// probes the addresses in `file`, which may be those of a rehearsal. In that case, the old
-    /// cluster is also detected if it is connecting to an empty acceptor at one of those addresses.
+    /// This contacts the addresses in the surviving acceptors' rosters. If no roster has survived,
+    /// it contacts the addresses in `file`, where the operator may have started empty processes to
+    /// practise a recovery. In that case, the old cluster also counts as running if it is trying to
+    /// connect to one of those empty acceptors.
     #[doc(hidden)]
     pub async fn still_serving(&self, file: &Cluster) -> Option<ClusterId> {
         let groups = running::survey(&ScopedCluster::any(file).with_rosters(&self.rosters, None)).await.0;

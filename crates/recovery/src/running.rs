@@ -1,4 +1,5 @@
-//! Reads the survivors that are running processes.
+//! Fetches states and votes from the processes that are still running after a disaster. These
+//! processes are added to the *survivors*, from which the old cluster is recovered.
 //!
 //! Processes of other clusters may be running at the same addresses: the new cluster, or a cluster
 //! that an earlier recovery has created. This module groups the processes by cluster, and decides
@@ -75,14 +76,14 @@ impl Group {
             .filter_map(|it| if let Status::Learner(status) = &it.status { Some(status) } else { None })
     }
 
-    /// Whether some learner has a state that isn't suspected of divergence, and that is recent
-    /// enough to catch up from the acceptors' floor.
+    /// Whether the group has a usable learner. Such a learner has applied at least one slot, isn't
+    /// suspected of divergence, and needs no slots below the acceptors' floor to catch up.
     fn has_current_learner(&self) -> bool {
         let floor = self.acceptors().map(|status| status.floor).max().unwrap_or_default();
         self.learners().any(|it| it.applied > Slot::ZERO && it.applied.next() >= floor && !it.in_doubt)
     }
 
-    /// Whether the group has a quorum of acceptors, and a learner with the keys.
+    /// Whether the group has a quorum of acceptors and a usable learner.
     pub(crate) fn is_healthy(&self) -> bool {
         let quorum =
             self.processes.last().map_or(1, |it| it.file.quorums.phase1().max(it.file.quorums.phase2()));
@@ -91,9 +92,11 @@ impl Group {
 
     /// Whether the cluster is new or still loading, so that it has no data to recover.
     ///
-    /// Learners without keys may merely be lagging. They count as evidence only if one of them has
-    /// applied every slot that the acceptors have voted on, or can catch up while there is a
-    /// leader.
+    /// This requires that no learner has keys. But the learners may merely be lagging, so one of
+    /// the following must hold too:
+    ///
+    /// - A learner has applied every slot on which the acceptors have voted.
+    /// - There is a leader, and a learner is able to catch up.
     fn is_unwritten(&self) -> bool {
         let highest = self.acceptors().map(|status| status.highest).max();
         let has_leader = self
@@ -127,12 +130,12 @@ impl Group {
     }
 }
 
-/// The error for each process and address that didn't report a status.
+/// The processes that didn't report a status, by name and address, each with its error.
 type Silent = BTreeMap<(NodeId, String), RpcError>;
 
-/// Requests the status of every process in the cluster file, and of those that a reconfiguration
-/// has added or moved since the file was written. Returns the processes that replied, grouped by
-/// cluster, and the errors of the others.
+/// Requests the status of every process in the cluster file. Also asks the processes that a
+/// membership change has added or moved since the file was written. Returns the processes that
+/// replied, grouped by cluster, and the errors of the others.
 pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
     let ask = |mut connection: Connection| async move {
         let status = connection.status().await?;
@@ -146,8 +149,8 @@ pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
     let mut silent = Silent::new();
     let mut files = vec![file.clone(), membership::current_cluster(file).await];
     files.dedup_by(|current, file| current.nodes().eq(file.nodes()));
-    // Connect to processes of any cluster, because a recovery must see everything that runs at
-    // these addresses.
+    // Accept replies from processes of any cluster, because a recovery must see everything that
+    // runs at these addresses.
     for file in files.iter().map(ScopedCluster::any) {
         for (node, reply) in file.poller_of_all(TIMEOUT).once(ask).await {
             let place = (node, file.address(node).unwrap_or_default().to_string());
@@ -186,8 +189,9 @@ pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<()
         } else {
             let mut generation = group.generation();
 
-            // If no learner has reported a revision, look in the votes for the revision at which
-            // the cluster was loaded.
+            // The new cluster may have to skip this cluster's revisions. If no learner has reported
+            // a revision, search the acceptors' votes for the revision at which this cluster was
+            // loaded.
             for process in group.with_data() {
                 if let (None, NodeId::Acceptor(id)) = (generation.revision, process.node) {
                     let votes = fetch_votes(&process.file, id, Slot::ZERO).await.ok().flatten();
@@ -225,12 +229,12 @@ fn note_silent(survivors: &mut Survivors, silent: Silent) {
     }
 }
 
-/// Chooses which of the running clusters to recover, if any.
+/// Chooses which of the running clusters to recover, if any. The first rule that applies decides:
 ///
-/// If the survivors include data directories or archives, their cluster is chosen. Otherwise, a
-/// running cluster that a backup names is preferred. Failing that, another running cluster may be
-/// chosen, because the backup may come from an earlier generation than the cluster that has just
-/// been lost.
+/// - If data directories or archives have survived, only their cluster can be chosen.
+/// - If one of the backups was taken from a running cluster, that cluster is chosen.
+/// - Otherwise, a cluster for which `is_lost` holds is chosen. The backups may come from an earlier
+///   cluster, from which the lost one was restored.
 fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> {
     let is_named = |group: &&Group| group.with_data().any(|process| !survivors.leaves_out_node(process.node));
     let is_of =
@@ -252,8 +256,8 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
         let generation = group.generation();
         let has_loaded = |state: &Candidate| generation.descends_from(&state.generation);
         if group.is_unwritten() {
-            // A cluster without keys may still have users and leases, which don't raise the
-            // revision. Recover it if it is unhealthy, and there is nothing else to recover.
+            // A cluster without keys may still be worth recovering, because it may have users and
+            // leases. Choose it only if it is unhealthy, and there is nothing else to recover.
             let is_new = |it: &Process| {
                 it.freshness.is_some_and(|it| it.stage == Some(Stage::New) && it.applied > Slot::ZERO)
             };
@@ -264,12 +268,14 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
         } else if is_replaced(group) {
             false
         } else if group.is_healthy() {
-            // A healthy cluster is either the result of this recovery, or needs no recovery. Choose
-            // it only in the second case, which `read_group` then reports.
+            // A healthy cluster may be the result of an earlier run of this recovery, and is then
+            // not chosen. If there is no sign of that, the operator is trying to recover a working
+            // cluster. Choose it, so that `read_group` reports that it needs no recovery.
             backups.is_empty() && !survivors.states.iter().any(has_loaded)
         } else {
-            // A backup that an earlier recovery has saved identifies the cluster to recover. Choose
-            // this cluster only if it descends from every such backup.
+            // If an earlier recovery has saved one of the backups, that backup determines which
+            // cluster is to be recovered. This running cluster takes its place only if it descends
+            // from each such backup.
             backups.iter().all(|backup| backup.earlier.is_none() || has_loaded(backup))
         }
     };
@@ -327,7 +333,8 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
         survivors.pass_over((&process.name(), &id.to_string()), status.held, why);
     }
 
-    // The cluster still works if it has a running quorum and a learner that can catch up.
+    // Refuse to recover a cluster that still works: one with a running quorum of acceptors, and a
+    // running learner that can catch up.
     let can_catch_up =
         |state: &Candidate| matches!(state.source, Source::Running(_)) && state.slot.next() >= floor;
     if has_quorum(&survivors.acceptors[before..]) && survivors.states.iter().any(can_catch_up) {

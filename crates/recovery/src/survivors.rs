@@ -1,6 +1,9 @@
-//! Collects the survivors that a recovery has found: the states that may serve as the base, the
-//! acceptors' votes, and the survivors that aren't used. It also checks that the survivors belong
-//! to one cluster and one history.
+//! Collects the *survivors* that a disaster recovery has found: the old cluster's remaining
+//! processes, data directories, backups and archives. It also checks that they belong to one
+//! cluster and one history.
+//!
+//! The survivors provide the acceptors' votes, and *candidate* states. The recovery later picks one
+//! candidate as its *base*, and applies the votes to it.
 
 use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
@@ -22,25 +25,27 @@ use crate::error::RecoveryError;
 use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
 use crate::votes::{AcceptorVotes, find_dispute};
 
-/// The report's reason for a survivor that the operator has excluded.
+/// The report's explanation for a survivor that the operator has excluded.
 pub(crate) const LEFT_OUT: &str = "left out by --without";
 
 /// The place from which a candidate state is loaded.
 pub(crate) enum Source {
     /// The state before the first slot.
     Empty,
-    /// The directory of a learner with the memory engine.
+    /// The directory of a learner that keeps its keys in memory, and writes checkpoints.
     Checkpoints(PathBuf),
-    /// A copy of the store of a learner with the disk engine.
+    /// A temporary copy of the store of a learner that keeps its keys on disk.
     Store(Box<StateMachine<DiskStorage>>),
     /// A running learner, which is reached through this cluster file.
     Running(Box<Cluster>),
     /// A backup or an archive's newest base backup, with its uncompressed size in bytes.
     Backup(File, u64),
-    /// A snapshot in etcd's format, which lacks the sessions, with its uncompressed size in bytes.
+    /// A snapshot in etcd's format, with its uncompressed size in bytes. It lacks the client
+    /// sessions.
     Snapshot(File, u64),
-    /// An archive up to a slot for which it has the complete state: the newest base backup, the
-    /// changes after that backup, and the `.state` file for that slot.
+    /// An archive, up to the last slot for which it has the complete state. The fields are the
+    /// newest base backup, the changes after that backup, and the rest of the state at that slot,
+    /// such as the client sessions.
     ExactArchive(File, Box<Replay>, KeylessState),
     /// The end of an archive: the newest base backup, and all changes after that backup.
     Archive(File, Box<Replay>),
@@ -52,7 +57,8 @@ pub(crate) struct Candidate {
     pub(crate) name: String,
     pub(crate) source: Source,
     pub(crate) slot: Slot,
-    /// Whether the state is the end of an archive or an etcd snapshot. Both lack the sessions.
+    /// Whether the state is the end of an archive or a snapshot in etcd's format. Both lack the
+    /// client sessions.
     pub(crate) is_archive: bool,
     /// The state hash, if the state comes from a learner.
     pub(crate) hash: Option<u64>,
@@ -61,10 +67,10 @@ pub(crate) struct Candidate {
     pub(crate) time_us: u64,
     /// Whether `time_us` is the timestamp of the slot, and not a file's modification time.
     pub(crate) is_dated: bool,
-    /// Whether the state's cluster is known. A backup from below cluster version 3 doesn't name its
-    /// cluster.
+    /// Whether the state's cluster is known. Backups record their cluster only from cluster version
+    /// 3 on.
     pub(crate) is_identified: bool,
-    /// The information that the state contains about its cluster.
+    /// The facts that the state reveals about its cluster, such as the id and the lineage.
     pub(crate) generation: Generation,
     /// For a backup, its record of how it was created.
     pub(crate) origin: SnapshotOrigin,
@@ -108,8 +114,11 @@ impl Candidate {
         Candidate { time_us: time_us.unwrap_or(self.time_us), is_dated: time_us.is_some(), ..self }
     }
 
-    /// The slot up to which the state is certain. This is below the state's own slot if an earlier
-    /// recovery has applied uncertain votes, and 0 if that recovery's conclusion is lost.
+    /// The slot up to which the state is known to match the old cluster. This is normally the
+    /// state's own slot.
+    ///
+    /// It is lower for a backup in which an earlier recovery has included votes that may not have
+    /// been chosen. It is 0 if that recovery's report is lost.
     pub(crate) fn certain_slot(&self) -> Slot {
         self.earlier
             .as_ref()
@@ -122,7 +131,8 @@ impl Candidate {
         !self.is_archive && self.earlier.is_none()
     }
 
-    /// Whether the sessions must be inferred from the log.
+    /// Whether the state lacks some or all client sessions, so that they must be inferred from the
+    /// votes.
     pub(crate) fn lacks_sessions(&self) -> bool {
         self.is_archive || self.origin.lacks_sessions
     }
@@ -133,8 +143,8 @@ impl Candidate {
     }
 }
 
-/// An unused survivor of the old cluster whose slot is known. The recovery fails if that slot is
-/// beyond the result.
+/// A survivor of the old cluster that couldn't be used, but whose last slot is known. The recovery
+/// fails if that slot is higher than the result's last slot, because writes would be lost.
 pub(crate) struct PassedOver {
     /// The name by which `--without` excludes the survivor.
     pub(crate) label: String,
@@ -161,8 +171,8 @@ pub(crate) struct Survivors {
     pub(crate) stopped: BTreeSet<NodeId>,
     /// The sites and priorities that operators have set on the old cluster.
     pub(crate) placement: PlacementEdits,
-    /// From the report files of earlier recoveries: the id of the recovered cluster, and the
-    /// clusters from which that cluster descends.
+    /// One entry for each report file of an earlier recovery: the id of the cluster that had been
+    /// lost, and the clusters from which that cluster descends.
     pub(crate) predecessors: Vec<(ClusterId, Predecessors)>,
     /// The survivors of other clusters.
     pub(crate) foreign_survivors: Vec<ForeignSurvivor>,
@@ -171,7 +181,8 @@ pub(crate) struct Survivors {
     pub(crate) new_members: Vec<String>,
     /// The old cluster's unused survivors whose slots are known.
     pub(crate) passed_over: Vec<PassedOver>,
-    /// The backup files that the directory search has found. They are reported, but not used.
+    /// The backup files that were found in a directory, but weren't named on the command line. They
+    /// are reported, but not used.
     pub(crate) unnamed_backups: Vec<PathBuf>,
     /// The process names and paths that the operator has excluded with `--without`.
     without: Vec<String>,
@@ -216,7 +227,8 @@ impl Survivors {
     }
 
     /// Records that the survivor `name` belongs to `cluster`. Fails if an earlier survivor belongs
-    /// to a different cluster, because the data of two clusters must never be mixed (S12).
+    /// to a different cluster, because the data of two clusters must never be mixed (safety rule
+    /// S12).
     pub(crate) fn identify(&mut self, name: &str, cluster: ClusterId) -> Result<(), RecoveryError> {
         let (known, first) = self.cluster.get_or_insert_with(|| (cluster, name.into()));
         if *known == cluster { Ok(()) } else { Err(RecoveryError::TwoClusters(first.clone(), name.into())) }
@@ -232,8 +244,8 @@ impl Survivors {
         self.unused.push(format!("{name}: {why}"));
     }
 
-    /// Like [`Survivors::skip`], but for a survivor of the old cluster that reaches `slot`. The
-    /// recovery fails later if `slot` is beyond the result.
+    /// Like [`Survivors::skip`], but for a survivor of the old cluster that has data up to `slot`.
+    /// The recovery fails later if its result ends before `slot`.
     pub(crate) fn pass_over(&mut self, (name, label): (&str, &str), slot: Slot, why: impl std::fmt::Display) {
         self.passed_over.push(PassedOver { label: label.into(), text: format!("{name}: {why}"), slot });
         self.skip(name, why);
@@ -262,11 +274,13 @@ impl Survivors {
             .any(|name| Path::new(name).canonicalize().is_ok_and(|named| path.starts_with(named)))
     }
 
-    /// The slot above which the acceptors' votes must be read.
+    /// The slot above which the acceptors' votes must be read. This is the lowest slot that any
+    /// candidate needs.
     ///
-    /// A learner's state with a timestamp needs the votes from its own slot on, because the vote
-    /// for that slot is compared with the timestamp. Any other state needs all votes, in order to
-    /// check that state, and to infer an archive's sessions.
+    /// A learner's state that has a timestamp needs only the votes from its own slot on. The vote
+    /// for that slot is enough to check the state, by comparing the timestamps. Any other state
+    /// needs all votes, which are used to check it, and to infer the client sessions that an
+    /// archive lacks.
     pub(crate) fn votes_needed_after(&self) -> Slot {
         let needed = |state: &Candidate| {
             if state.hash.is_some() && state.is_dated { state.slot.previous() } else { Slot::ZERO }
@@ -279,11 +293,13 @@ impl Survivors {
         self.cluster_id().map(PartialClusterId::from).or(self.archives.first().map(|(_, name)| *name))
     }
 
-    /// Determines the old cluster, and returns it if any survivor names it.
+    /// Determines the old cluster's id, and returns it if any survivor records it.
     ///
-    /// All archives must belong to that cluster. Backups of other clusters are moved from `states`
-    /// to `foreign_survivors`. If only backups have survived, those of the newest generation must
-    /// all name the same cluster.
+    /// Fails if an archive belongs to a different cluster. A backup of a different cluster is no
+    /// error, and is moved from `states` to `foreign_survivors`.
+    ///
+    /// If only backups have survived, one backup's cluster may have been restored from another's.
+    /// The ancestor is then ignored. All remaining backups must belong to the same cluster.
     pub(crate) fn check_cluster(&mut self) -> Result<Option<PartialClusterId>, RecoveryError> {
         let named =
             self.cluster.as_ref().map(|(cluster, name)| (name.clone(), PartialClusterId::from(*cluster)));
@@ -323,8 +339,11 @@ impl Survivors {
         Ok(Some(PartialClusterId { id, ..own }))
     }
 
-    /// Checks that learners at the same slot have the same state (S7), and that no two acceptors
-    /// hold different chosen values for a slot, as they can after a rollback (S12).
+    /// Checks that the survivors belong to one history:
+    ///
+    /// - No two acceptors may have different chosen values for a slot. That can happen if disks
+    ///   were rolled back and then voted again, which safety rule S12 forbids.
+    /// - Learners at the same slot must have the same state (safety rule S7).
     pub(crate) fn check_history(&self) -> Result<(), RecoveryError> {
         if let Some((pair, slot)) = find_dispute(&self.acceptors) {
             let [one, other] = pair.map(|index| self.acceptor_names[index].clone());

@@ -1,10 +1,13 @@
-//! The core of a recovery: chooses the values that follow a state, given the votes of any set of
-//! acceptors. This module does no I/O. The numbered comments in `choose` explain why it is correct.
+//! The core of a disaster recovery: picks a value for each slot after the *base* (a surviving
+//! state), from the votes of the surviving acceptors. This module does no I/O. The numbered
+//! comments in `choose` explain why it is correct.
 //!
-//! It applies the rule of Phase 1 ("Paxos Made Simple", section 2.2) to acceptors that may not form
-//! a quorum. It therefore also determines up to which slot the result is certain. Unlike a leader,
-//! it doesn't fill gaps with no-ops, because a lost acceptor may have had a value in the gap on
-//! which later commands depend.
+//! It applies the rule of Phase 1 ("Paxos Made Simple", section 2.2). But the surviving acceptors
+//! may not form a quorum, so a picked value may differ from the chosen one. The module therefore
+//! also determines up to which slot the values are *certain*, that is, known to have been chosen.
+//!
+//! Unlike a leader, it stops at a slot without votes, instead of filling the gap with a no-op. A
+//! lost acceptor may have had a value for that slot, and later commands may depend on that value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +22,8 @@ use synod_protocol::{
 pub(crate) struct Vote {
     pub(crate) ballot: Ballot,
     pub(crate) value: Value,
-    /// Whether the acceptor knew that this value was chosen, which means that a quorum had voted
-    /// for it in one ballot (S6).
+    /// Whether the acceptor knew that this value was chosen. Such a vote is called *held*. It
+    /// proves that a quorum has voted for the value in one ballot (safety rule S6).
     pub(crate) is_held: bool,
 }
 
@@ -29,20 +32,22 @@ pub(crate) struct Vote {
 pub struct AcceptorVotes {
     pub(crate) acceptor: AcceptorId,
     pub(crate) disk: DiskPosition,
-    /// The highest positions of the other disks that this acceptor has seen. They reveal disks that
-    /// were rolled back (S12).
+    /// The highest disk position that this acceptor has seen for each other acceptor's disk. A disk
+    /// that is now at a lower position was rolled back.
     pub(crate) positions: DiskPositions,
     pub(crate) rosters: Rosters,
     /// The held prefix. Every slot up to here is chosen, even if its vote has been discarded.
     pub(crate) held: Slot,
     /// Whether `votes` contains all of the acceptor's votes above the base. This is false if the
-    /// journal is corrupt.
+    /// acceptor's journal is corrupt, or until the last chunk has been fetched from a running
+    /// acceptor.
     pub(crate) is_whole: bool,
     pub(crate) votes: BTreeMap<Slot, Vote>,
 }
 
 impl AcceptorVotes {
-    /// Starts collecting a running acceptor's votes, from the first chunk.
+    /// Starts collecting a running acceptor's votes, which arrive in chunks. `chunk` is the first
+    /// one.
     pub(crate) fn new(acceptor: AcceptorId, chunk: Promise) -> AcceptorVotes {
         let mut all = AcceptorVotes {
             acceptor,
@@ -66,9 +71,12 @@ impl AcceptorVotes {
         }
     }
 
-    /// Whether this disk was rolled back, so that it must not count towards a quorum (S12). Either
-    /// `known` has a higher position for the disk, or the disk has recorded its own rollback by
-    /// listing itself in `positions`.
+    /// Whether this disk was rolled back. Such a disk has lost votes, so it must not count towards
+    /// a quorum (safety rule S12). Either of these shows a rollback:
+    ///
+    /// - `known` has a higher position for this disk than the disk itself has.
+    /// - `positions` has an entry for this disk. An acceptor adds that entry when it learns of its
+    ///   own rollback.
     pub(crate) fn is_rolled_back(&self, known: &DiskPositions) -> bool {
         known.rolled_back_from(self.disk).is_some()
             || self.positions.all().any(|disk| disk.id == self.disk.id)
@@ -84,7 +92,8 @@ pub struct Choice {
     /// The values up to this slot are known to have been chosen. Later values may never have been
     /// chosen.
     pub certain: Slot,
-    /// The best vote for each slot after the first gap. These votes are reported, but not applied.
+    /// For each slot after the first gap, the value that the votes favour. These values are
+    /// reported, but not applied.
     pub stranded: Vec<(Slot, Value)>,
     /// Every slot up to here is known to be chosen, even if its value is lost.
     pub chosen: Slot,
@@ -92,13 +101,14 @@ pub struct Choice {
     pub is_complete: bool,
 }
 
-/// The revision at which the acceptor's cluster finished loading, if the acceptor still has the
-/// vote for that `RestoreEnd` command.
+/// For a cluster that was created by a restore or a recovery, the revision at which it finished
+/// loading. Returns `None` unless the acceptor still has its vote for the `RestoreEnd` command that
+/// ended the load.
 pub(crate) fn loaded_revision(acceptor: &AcceptorVotes) -> Option<Revision> {
     let all = acceptor.votes.values().flat_map(|vote| commands(vote.value.bytes()).flatten());
     let ends = all.filter_map(|command| match command {
-        // A `RestoreEnd` with the maximum revision doesn't end a restore. It only queries which
-        // restore is in progress.
+        // Ignore a `RestoreEnd` with the revision `u64::MAX`. That special command doesn't end a
+        // restore, but only asks which restore is in progress.
         Command::Call(Call { operation: Operation::RestoreEnd { revision, .. }, .. }) => {
             Some(revision).filter(|revision| revision.0 < u64::MAX)
         }
@@ -121,9 +131,9 @@ pub(crate) fn newest_rosters(acceptors: &[AcceptorVotes]) -> Rosters {
     rosters
 }
 
-/// Whether the acceptors whose disks are intact and not rolled back form a Phase-1 quorum of the
-/// newest roster that any acceptor knows. During a reconfiguration, the next roster's acceptors are
-/// needed too (M5).
+/// Whether the acceptors form a Phase-1 quorum of the newest roster that any of them knows. During
+/// a membership change, a quorum of the next roster is needed too (membership rule M5). An acceptor
+/// counts only if all its votes were read and its disk wasn't rolled back.
 pub(crate) fn has_quorum(acceptors: &[AcceptorVotes]) -> bool {
     let rosters = newest_rosters(acceptors);
     let known = known_positions(acceptors);
@@ -151,8 +161,8 @@ pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
     //    highest ballot wins, as in Phase 1. Each ballot had a single leader, so it doesn't matter
     //    to which roster the voter belonged.
     let mut best: BTreeMap<Slot, &Vote> = BTreeMap::new();
-    // Two different held values for one slot mean that a quorum was rolled back, and then chose
-    // another value.
+    // A slot is disputed if it has held votes for two different values. This happens if a quorum
+    // was rolled back, and then chose another value.
     let mut disputed = BTreeSet::new();
     for (slot, vote) in acceptors.iter().flat_map(|acceptor| acceptor.votes.range(base.next()..)) {
         let best = best.entry(*slot).or_insert(vote);
@@ -164,10 +174,10 @@ pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
         }
     }
 
-    // 2. The values are applied up to the first gap. They are certain up to the first value that no
-    //    acceptor holds. A slot isn't certain merely because it is below some acceptor's floor: the
-    //    surviving vote may be for a different value than the one that was chosen and then
-    //    discarded.
+    // 2. The values are applied up to the first gap. They are certain as long as each slot has an
+    //    undisputed held vote. It isn't enough to know that some value was chosen in the slot, for
+    //    example because the slot is below an acceptor's floor. The surviving vote may be for a
+    //    different value.
     let mut values = Vec::new();
     let mut stranded = Vec::new();
     let mut last = base;
@@ -184,9 +194,11 @@ pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
         values.push(vote.value.clone());
     }
 
-    // 3. A Phase-1 quorum has a vote for every chosen slot above its held prefixes, and the vote
-    //    with the highest ballot is for the chosen value. A slot without any vote was therefore not
-    //    chosen, and no later slot can have been applied or acknowledged.
+    // 3. No acknowledged write is missing if the values are certain up to the highest held prefix,
+    //    and the acceptors form a Phase-1 quorum. Above that prefix, the quorum has a vote for
+    //    every chosen slot, and the vote with the highest ballot is for the chosen value. So the
+    //    first slot without a vote wasn't chosen. Learners apply slots in order, so no later slot
+    //    can have been applied or acknowledged.
     let chosen = acceptors.iter().map(|acceptor| acceptor.held).fold(base, Slot::max);
     Choice { values, certain, stranded, chosen, is_complete: certain >= chosen && has_quorum(acceptors) }
 }

@@ -183,10 +183,11 @@ impl Role {
 
 /// Determines the key range that `role revoke` refers to.
 ///
-/// The user may copy a permission from the output of `role list`, including the access before the
-/// keys and a trailing `--exact`. It may be given as one quoted argument or as several. `second` is
-/// the second positional argument. If it is present, it has the keys, and the first argument has
-/// the access.
+/// Besides a plain range, the user may paste a permission as `role list` prints it. That text
+/// begins with the access, such as `read`, and may end with `--exact`. It can arrive in two forms:
+///
+/// - Quoted as one argument, which is then in `key_args`.
+/// - As separate arguments. `key_args` then has the access, and `second` has the keys.
 async fn revoked_range(
     invocation: &Invocation,
     role: &str,
@@ -209,8 +210,8 @@ async fn revoked_range(
         return Ok(keys);
     }
 
-    // The single argument contains a space. If it isn't literally a granted range, compare it with
-    // the permissions as `role list` prints them.
+    // There is a single argument, and it contains a space. Either the space is part of a key, or
+    // the argument was pasted from `role list`. Try these two readings in that order.
     let named = key_args.named_keys();
     if named.as_ref().is_ok_and(|keys| grants.contains_key(keys)) {
         return named;
@@ -227,8 +228,9 @@ async fn rights(invocation: &Invocation) -> anyhow::Result<Rights> {
 
 /// Submits a change of users, roles or permissions, and reports whether it had any effect.
 async fn submit(invocation: &Invocation, change: RightsChange) -> anyhow::Result<Exit> {
-    // The cluster accepts the following changes even if they have no effect, so read the state
-    // first in order to report that. Other changes without effect are refused.
+    // The cluster accepts the following changes even if they have no effect. To be able to print
+    // "nothing to do", read the current users and roles first. The cluster itself refuses other
+    // changes that have no effect.
     let before = async || invocation.probing_client().rights().await.ok();
     let no_effect = match &change {
         RightsChange::Give { user, role } => before().await.and_then(|rights| {
@@ -254,7 +256,7 @@ async fn submit(invocation: &Invocation, change: RightsChange) -> anyhow::Result
     Ok(Exit::Ok)
 }
 
-/// Prompts for a password, and submits the change that `change` builds from the user's name and the
+/// Prompts for a password, and submits it. `change` builds the command from the user's name and the
 /// password's hash.
 async fn set_password(
     invocation: &Invocation,
@@ -271,8 +273,9 @@ async fn set_password(
     let client = invocation.client();
     client.change_rights(change(user, Some(first))).await?;
 
-    // Also store a bcrypt hash, which snapshots in etcd's format need. Errors are ignored: a
-    // cluster below version 5 refuses the command, and the user's next login stores the hash too.
+    // Also store a bcrypt hash of the password, which is needed to export a snapshot in etcd's
+    // format. Errors are ignored. The command is refused below cluster version 5, and the user's
+    // next login stores the hash anyway.
     let _ = client.administer(&AdminCommand::KeepEtcdPasswords(vec![second])).await;
     eprintln!("done");
     Ok(Exit::Ok)

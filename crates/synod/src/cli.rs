@@ -76,8 +76,8 @@ impl Arguments {
         examples::below(examples::with(commands, "synod"), "")
     }
 
-    /// Sets `endpoints` only if the cluster is selected by member addresses instead of a cluster
-    /// file.
+    /// Decides whether the cluster is selected by member addresses or by a cluster file. Sets
+    /// `self.endpoints` to the addresses, or to `None` for a file.
     ///
     /// A flag takes precedence over an environment variable. `SYNOD_ENDPOINTS` takes precedence
     /// over `SYNOD_CLUSTER`, unless the command needs the cluster file.
@@ -88,8 +88,9 @@ impl Arguments {
             self.endpoints = None;
         }
 
-        // Don't fall back to the file of the local cluster, because the addresses may belong to a
-        // different cluster.
+        // The command needs a file, but the user has given only addresses. Fail instead of using
+        // the file of a cluster on this machine, because the addresses may belong to a different
+        // cluster.
         if needs_file && self.endpoints.is_some() {
             bail!(admin::NEEDS_FILE);
         }
@@ -97,7 +98,8 @@ impl Arguments {
     }
 }
 
-/// The deadline flag, which the command line and each line of the prompt accept.
+/// The flag `--deadline-ms`. It is accepted on the command line, and on each line at the
+/// interactive prompt.
 #[derive(Debug, Args)]
 struct DeadlineFlag {
     /// Deadline of each call, in milliseconds or with a unit, such as 30s
@@ -148,7 +150,8 @@ enum Command {
 /// Runs the command in the program's arguments. Without a command, runs the prompt or the script on
 /// standard input.
 pub(crate) fn run() -> ExitCode {
-    // `synod lock` starts this program a second time, as the guard of its child process.
+    // `synod lock` starts a second copy of this program as a "guard", which supervises the command
+    // that runs under the lock. Check whether this process is such a guard.
     if let Some(ended) = lock::guard::run_if_asked() {
         return ended;
     }
@@ -158,7 +161,8 @@ pub(crate) fn run() -> ExitCode {
         .unwrap_or_else(|error| error.exit());
     let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
 
-    // Commands that read a backup, and the tools, need no cluster and therefore no cluster file.
+    // Two kinds of commands need no cluster, so they run before any cluster file is loaded: those
+    // that read a backup, and tools such as `completions`.
     if let Some(ended) = arguments.command.as_ref().and_then(|command| command.run_offline(false).transpose())
     {
         return report_exit(ended).into();
@@ -175,8 +179,9 @@ pub(crate) fn run() -> ExitCode {
     };
 
     if let Some(Command::Admin(admin)) = &command {
-        // A cluster on other hosts is only accepted if it has certificates, so name the directory
-        // in which they are about to be created.
+        // A cluster file with addresses on other hosts is rejected unless it has a certificate
+        // directory. `admin certificates` must be able to load such a file, so let its output
+        // directory serve as the certificate directory.
         arguments.cluster.tls = admin.makes_certificates().or(arguments.cluster.tls);
     }
     let needs_file = matches!(&command, Some(Command::Admin(admin)) if admin.needs_file());
@@ -205,8 +210,8 @@ pub(crate) fn run() -> ExitCode {
     if let Some(command) = &command {
         command.detach_messages();
     }
-    // The user hasn't named a cluster, and several local clusters may exist. Show which one a write
-    // would change.
+    // If the user hasn't named a cluster, one of the clusters on this machine was selected
+    // automatically. There may be several, so show which one a write would change.
     if arguments.cluster.cluster.is_none()
         && command.as_ref().is_none_or(Command::is_write)
         && let Some(file) = &invocation.file
@@ -283,8 +288,9 @@ impl Command {
         }
     }
 
-    /// Whether the command sends only a few requests, so that the deadline also covers the
-    /// discovery of the cluster. Other commands keep the full deadline for each of their requests.
+    /// Whether the command sends only a few requests. For such a command, the time spent on
+    /// discovering the cluster is subtracted from the deadline. Other commands keep the full
+    /// deadline for each of their requests.
     fn is_short_lived(&self) -> bool {
         match self {
             Command::Lease(lease) => !lease.keeps(),
@@ -308,8 +314,9 @@ impl Command {
                 synod_console::log::detach()
             }
             Command::Lease(lease) if lease.keeps() => synod_console::log::detach(),
-            // The line that a candidate prints on standard output is only a message, so it is
-            // queued too. The leaders that an observer prints are data, which bypasses the queue.
+            // A candidate prints a line on standard output when it wins the election. That line is
+            // only a message, so the background thread writes it too. If `elect` only observes the
+            // election, its lines are data, and are still written directly.
             Command::Elect(_) => {
                 synod_console::log::detach();
                 synod_console::log::detach_stdout();
@@ -318,7 +325,8 @@ impl Command {
         }
     }
 
-    /// Whether the command needs the cluster's `client.pem`, and can't use a user's certificate.
+    /// Whether the command needs the administrator's certificate, `client.pem`, instead of a user's
+    /// certificate.
     fn is_for_operators(&self) -> bool {
         matches!(self, Command::Archive(_) | Command::Backup(_) | Command::Admin(_))
     }
@@ -363,8 +371,9 @@ fn has_script() -> bool {
     fstat(stdin()).is_ok_and(|input| FileType::from_raw_mode(input.st_mode) != FileType::CharacterDevice)
 }
 
-/// Sets up logging and the runtime, and loads the cluster file or discovers the cluster from
-/// `--endpoints`. Discovery may take as long as the deadline, or as `wait` if that is longer.
+/// Sets up logging and the runtime. Then loads the cluster file, or discovers the cluster from
+/// `--endpoints`. The timeout of the discovery is the deadline, or the `wait` of `status --wait` if
+/// that is longer.
 fn prepare(
     arguments: &Arguments,
     wait: Option<Duration>,

@@ -66,8 +66,9 @@ pub(crate) fn report_exit(ended: anyhow::Result<Exit>) -> Exit {
     })
 }
 
-/// Returns a replacement message if the error is a write whose outcome is unknown. The client
-/// library's own message recommends a Rust function, which is useless in a shell.
+/// If the error means that a write's outcome is unknown, returns a message that suits the command
+/// line. The client library's own message recommends calling a Rust function, which is useless in a
+/// shell.
 fn describe_unknown(error: &anyhow::Error) -> Option<String> {
     let mut context = String::new();
     for cause in error.chain() {
@@ -86,8 +87,11 @@ fn describe_unknown(error: &anyhow::Error) -> Option<String> {
     None
 }
 
-/// Replaces the client library's message about an unknown outcome inside an upgrade error. This
-/// edits the text, because the released variant `Unfinished` stores its cause only as a string.
+/// Formats an upgrade error, with `UNKNOWN` in place of the client library's message about an
+/// unknown outcome.
+///
+/// This has to edit the text, because the variant `Unfinished` stores its cause only as a string.
+/// That variant is public API, and can't be changed.
 fn reword_quoted_call(error: &UpgradeError) -> String {
     error.to_string().replace(&CallError::Unknown.to_string(), UNKNOWN)
 }

@@ -13,13 +13,13 @@ use synod_protocol::cluster::Settings;
 
 use crate::exit::Usage;
 
-/// Timeout for closing the session. A session that stays open expires by itself.
+/// Timeout for closing the client's session. If it runs out, the cluster expires the session later.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The upper limit on the deadline of [`Invocation::probing_client`].
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where commands come from. A prompt or a script reads its commands from standard input, so those
-/// commands can't read data from there.
+/// Where commands come from. The interactive prompt and scripts read their commands from standard
+/// input, so a command from these sources can't also read its data from standard input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Arguments,
@@ -35,8 +35,8 @@ pub(crate) struct Invocation {
     /// The path of the cluster file, or `None` if the cluster was selected by member addresses.
     pub(crate) file: Option<PathBuf>,
     pub(crate) deadline: Duration,
-    /// Created when a command first needs it. All lines of a prompt or script share this client and
-    /// its session.
+    /// Created when a command first needs it. At the interactive prompt or in a script, all
+    /// commands share this client and its session.
     client: OnceCell<Client>,
     pub(crate) source: Source,
 }
@@ -58,8 +58,8 @@ impl Invocation {
         self.client.get_or_init(connect).with_deadline(self.deadline)
     }
 
-    /// A client for a preliminary read that only affects how a change is reported. Its deadline is
-    /// short, because the change is made even if the read fails.
+    /// A client for a read before a change, to find out whether to print "nothing to do". Its
+    /// deadline is short, because the change is made even if this read fails.
     pub(crate) fn probing_client(&self) -> Client {
         self.client().with_deadline((self.deadline / 5).min(PROBE_TIMEOUT))
     }

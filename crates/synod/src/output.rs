@@ -57,8 +57,8 @@ impl Format {
         }
     }
 
-    /// Prints the outcome of a command if the format is JSON. In other formats, the command's
-    /// message on standard error is sufficient.
+    /// Prints the outcome of a command, but only if the format is JSON. In the other formats,
+    /// nothing is needed, because the command already describes its outcome on standard error.
     pub(crate) fn receipt(self, object: &Value) {
         if self == Format::Json {
             print_json(object);
@@ -88,8 +88,8 @@ pub(crate) fn object(KeyValue { key, record }: &KeyValue, keys_only: bool) -> Va
     object
 }
 
-/// Sets a JSON field to a value. A value that isn't UTF-8 is escaped, and also given in base64 in a
-/// second field.
+/// Stores `value` in the JSON field `field`. If the value isn't UTF-8, that field gets an escaped
+/// form, and a second field with the suffix `_base64` gets the exact bytes.
 pub(crate) fn set_value(object: &mut Value, field: &str, value: &[u8]) {
     if let Ok(text) = str::from_utf8(value) {
         object[field] = text.into();
@@ -103,7 +103,7 @@ pub(crate) fn set_value(object: &mut Value, field: &str, value: &[u8]) {
 /// are escaped on a terminal.
 pub(crate) fn print(bytes: &[u8]) {
     let shown = is_terminal().then(|| text::for_terminal(bytes));
-    // Ignore a write error, because `Output` has already requested a shutdown.
+    // Ignore a write error. `Output` handles it by asking the program to shut down.
     let _asked =
         Output.write_all(shown.as_ref().map_or(bytes, String::as_bytes)).and_then(|()| Output.flush());
 }
@@ -129,8 +129,8 @@ fn escape_json(json: &str) -> String {
     line
 }
 
-/// Prints a report for people. Control and invisible characters are escaped even for files and
-/// pipes, because reports are often read from there.
+/// Prints a report for people. Control and invisible characters are escaped even if the output is a
+/// file or a pipe, because people often display such output on a terminal later.
 pub(crate) fn print_report(report: impl Display) {
     println!("{}", printable(report.to_string().trim_end()));
 }

@@ -14,14 +14,14 @@ use std::process::Command;
 
 use rustix::process::{Resource, getrlimit};
 
-/// Up to this memory limit, freed large buffers are returned to the kernel promptly. Saving the
-/// memory is then worth the extra page faults.
+/// If the memory limit is at most this size, the allocator is told to return large buffers to the
+/// kernel promptly when they are freed. With so little memory, that is worth the extra page faults.
 const SMALL_BYTES: u64 = 1 << 30;
 /// The number of arenas is limited to `RLIMIT_AS` divided by this size, rounded up.
 const ADDRESS_BYTES_PER_ARENA: u64 = 1 << 30;
-/// An environment variable that marks the re-executed program, and so prevents an endless loop. The
-/// allocator's variables can't serve as the mark, because the loader removes them from a privileged
-/// program's environment.
+/// An environment variable that is set for the re-executed program, so that it doesn't re-execute
+/// itself endlessly. Checking for the allocator's variables wouldn't be enough, because the dynamic
+/// loader removes them from a privileged program's environment.
 const MARK: &str = "_SYNOD_ALLOCATOR_FITTED";
 
 /// The allocator's environment variables for the given limits on memory and address space.
@@ -37,7 +37,8 @@ fn settings(limit_bytes: u64, address_bytes: Option<u64>) -> Vec<(&'static str, 
     settings
 }
 
-/// Executes this program again, in the same process, if it needs settings that the user hasn't set.
+/// Re-executes this program with the allocator settings that its limits call for. Settings that the
+/// user has made are kept. Returns without doing anything if no setting needs to be added.
 pub(super) fn restart_with_settings(limit_bytes: u64) {
     let mut settings = settings(limit_bytes, getrlimit(Resource::As).current);
     settings.retain(|(name, _)| env::var_os(name).is_none());
@@ -45,12 +46,14 @@ pub(super) fn restart_with_settings(limit_bytes: u64) {
         return;
     }
 
-    // Execute the path by which the program was started. This preserves the process's name, which
-    // may be the name of a link. If the first argument has a different file name, a loader or an
-    // emulator is running the program, and it isn't re-executed.
+    // Execute the same path with which the program was started. That path may be a link, and
+    // executing its target would change the process's name.
     let program = Path::new(".").join(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
+
+    // If `argv[0]` has a different file name than that path, the program runs under a loader or an
+    // emulator. Don't re-execute it in that case.
     if !program.is_file() || program.file_name() != Path::new(&name).file_name() {
         return;
     }

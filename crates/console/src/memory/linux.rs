@@ -1,9 +1,9 @@
 //! Reads the memory limits on Linux: the machine's RAM, the limits of cgroups v1 and v2, and the
 //! rlimits. A limit that can't be read is treated as absent.
 //!
-//! The `sysinfo` crate isn't suitable. The version for our minimum supported Rust reads only the
-//! root cgroup, and so misses the limit of a systemd unit. It also reads `/proc/meminfo`, which
-//! Synod's systemd units hide.
+//! The `sysinfo` crate isn't used, for two reasons. The version that works with our oldest
+//! supported Rust compiler reads only the root cgroup, and so misses the limit of a systemd unit.
+//! The crate also reads `/proc/meminfo`, which Synod's systemd units hide from the process.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -43,8 +43,8 @@ impl System {
     }
 
     pub(super) fn usage(&self, given_bytes: Option<u64>) -> Usage {
-        // Use `status` instead of `statm`, which counts in pages. rustix crashes under valgrind
-        // when it looks up the page size.
+        // Read `status`, which counts in KiB. `statm` counts in pages, so it would require the page
+        // size, and rustix crashes under valgrind when it looks that up.
         let status = fs::read("/proc/self/status").unwrap_or_default();
         let status = String::from_utf8_lossy(&status);
         let bytes = |field: &str| field_bytes(&status, field).unwrap_or(0);
@@ -71,7 +71,8 @@ fn field_bytes(status: &str, field: &str) -> Option<u64> {
 }
 
 /// Combines several limits into one, which has the smallest limit and the smallest free amount. For
-/// example, 30 of 100 and 180 of 200 combine to 80 of 100, because only 20 are free.
+/// example, "30 of 100 used" and "180 of 200 used" become "80 of 100 used", because only 20 are
+/// free under the second limit.
 fn tightest(all: &[Usage]) -> Usage {
     let limit_bytes = all.iter().map(|it| it.limit_bytes).fold(u64::MAX, u64::min);
     let free_bytes =
@@ -92,7 +93,8 @@ fn limit_files(mounts: &[MountInfo], groups: &ProcessCGroups) -> Vec<PathBuf> {
     for mount in mounts {
         let mut groups = groups.0.iter();
         let (group, names) = if mount.fs_type == "cgroup2" {
-            // Above `memory.high`, a process without swap is throttled almost to a halt.
+            // Treat `memory.high` as a limit too. The kernel throttles a process that exceeds it,
+            // almost to a halt if there is no swap.
             (groups.find(|it| it.hierarchy == 0), &["memory.max", "memory.high"][..])
         } else {
             (
@@ -101,7 +103,8 @@ fn limit_files(mounts: &[MountInfo], groups: &ProcessCGroups) -> Vec<PathBuf> {
             )
         };
 
-        // A container may see only its own part of the hierarchy.
+        // A container may have mounted only its own subtree of the cgroup hierarchy, so make the
+        // group's path relative to the root of the mount.
         let path = group.and_then(|group| Path::new(&group.pathname).strip_prefix(&mount.root).ok());
         for ancestor in path.into_iter().flat_map(Path::ancestors) {
             files.extend(names.iter().map(|name| mount.mount_point.join(ancestor).join(name)));

@@ -34,8 +34,9 @@ fn open_lock(directory: &Path) -> anyhow::Result<File> {
         created => created.with_context(unwritable)?,
     };
 
-    // Give the lock file to the directory's owner, who would otherwise be locked out after a manual
-    // backup as root. Only root may change the owner, so errors are ignored.
+    // Make the directory's owner the owner of the lock file. Otherwise, after one manual backup as
+    // root, the scheduled job couldn't open the file any more. Errors are ignored, because only
+    // root may change a file's owner.
     let _ = fchown(&lock, Some(directory.metadata()?.uid()), None);
     Ok(lock)
 }
@@ -74,8 +75,9 @@ impl Series {
             .context("the new backup can't be read back, so check this disk; no older backup was deleted")?;
         let revision = verified.summary.revision.0;
 
-        // Remove access for other users, because a container's umask can't be configured. Errors
-        // are ignored, because some file systems have no permissions.
+        // Remove the permissions of "others". The umask can't be relied on for this, because it
+        // can't be configured in a container. Errors are ignored, because some file systems have no
+        // permissions.
         let mode = self.unverified().metadata()?.permissions().mode();
         let _ = fs::set_permissions(self.unverified(), Permissions::from_mode(mode & 0o770));
 
@@ -89,15 +91,15 @@ impl Series {
         let latest = self.directory.join(LATEST);
         match linked {
             Ok(()) => {}
-            // A restore would mistake the outdated file for the newest backup, so the scheduled job
-            // must fail.
+            // An outdated `latest.backup` remains, and a restore would mistake it for the newest
+            // backup. Fail, so that the operator notices.
             Err(error) if latest.exists() => bail!(
                 "the backup {} is complete, but {} is outdated and can't be updated: {error}. Rename or delete \
                  that file, and the next backup will create the link",
                 path.display(),
                 latest.display()
             ),
-            // Some file systems have no symbolic links.
+            // Only warn, because some file systems have no symbolic links.
             Err(error) => eprintln!("warning: {LATEST} doesn't lead to the new backup: {error}"),
         }
         Ok(path)
@@ -119,8 +121,8 @@ impl Series {
         others.sort();
 
         for (age, ((_, revision), name)) in (1..).zip(others.iter().rev()) {
-            // Keep backups with a higher revision. If the cluster has lost its data, they may be
-            // the only remaining copies.
+            // Never delete a backup that has a higher revision than the new one. The cluster may
+            // have lost its data, and that backup may be the only remaining copy.
             if *revision > newest_revision {
                 eprintln!(
                     "warning: keeping {name}, which is ahead of the cluster; delete it if you don't need it"

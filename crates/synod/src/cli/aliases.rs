@@ -1,8 +1,8 @@
 //! Aliases for commands and flags that users know from `etcdctl` and other tools.
 //!
-//! An alias is accepted only if it has the same meaning in Synod. For other spellings, `typos`
-//! prints a tip instead. For example, `--rev` and `compaction` are not aliases, because etcd
-//! clients see every revision one higher than `synod` does.
+//! An alias is accepted only if it has the same meaning in Synod. For other spellings, the `typos`
+//! module prints a tip instead. For example, `--rev` and `compaction` are not aliases, because the
+//! revision numbers differ: revision 7 for an etcd client is revision 6 for `synod`.
 
 use clap::{Arg, Command};
 
@@ -28,7 +28,8 @@ pub(super) fn below(parent: Command) -> Command {
 
 fn with_aliases(flag: Arg, command: &str) -> Arg {
     match (command, flag.get_long()) {
-        // `put` gets no short flags, because `put KEY -w` must store the value `-w`.
+        // `put` doesn't get the short flags `-o` and `-w`, because `put KEY -w` must store the
+        // value `-w`.
         ("put", Some("output")) => flag.alias("write-out"),
         (_, Some("output")) => flag.alias("write-out").short('o').visible_short_alias('w'),
         ("get" | "list", Some("keys")) => flag.alias("keys-only"),

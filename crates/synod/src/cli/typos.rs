@@ -1,17 +1,19 @@
 //! Detects mistyped flags, and improves clap's suggestions. Clap suggests names with a similar
 //! spelling, whereas this module suggests synonyms, such as `put` for `set`.
 //!
-//! The value of `put` may begin with a hyphen, so clap would accept any unknown flag as that value.
-//! If the value looks like a flag, the line is therefore parsed again with hyphen values
-//! disallowed. That second parse succeeds only if the value follows `--`.
+//! `put` needs special care. Its value may begin with a hyphen, so clap would accept a mistyped
+//! flag as the value. If the value looks like a flag, the command line is therefore parsed a second
+//! time, with hyphens forbidden at the start of the value. The user then gets an error, unless the
+//! value follows `--`.
 
 use std::ffi::OsStr;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command, Error};
 
-/// Groups of synonyms for a command, mostly from other programs. The first name in a group that
-/// exists at the mistyped position is suggested.
+/// Groups of synonyms for a command, mostly from other programs. If the user types an unknown
+/// command that is in a group, the suggestion is the group's first name that is a valid command
+/// there.
 const COMMANDS: &[&[&str]] = &[
     &["put", "add", "grant", "set", "write", "create", "insert", "update", "new", "cas"],
     &["get", "read", "cat", "show", "fetch"],
@@ -56,8 +58,8 @@ pub(super) fn parse(
             let value = matches.subcommand_matches("put").and_then(|put| put.get_one::<String>("value"));
             value.is_some_and(|value| is_flag(value))
         }
-        // For `put KEY --flag VALUE`, clap accepts `--flag` as the value, and reports `VALUE` as
-        // the unknown argument.
+        // This error may blame the wrong word. In `put KEY --typo VALUE`, clap takes `--typo` as
+        // the value, and reports `VALUE` as the unknown argument.
         Err(error) => error.kind() == ErrorKind::UnknownArgument,
     };
 
@@ -90,7 +92,8 @@ fn synonym(table: &[&[&'static str]], typed: &str, exists: impl Fn(&str) -> bool
 
 /// Adds a synonym or a tip to an error about an unknown subcommand or flag.
 fn advise(mut error: Error, commands: &Command, words: &[impl AsRef<OsStr>]) -> Error {
-    // Finds the subcommand that is in effect at the position of the word `typed`.
+    // Returns the subcommand to which the word `typed` belongs, by following the subcommand names
+    // before that word.
     let command_at = |typed: &str| {
         let earlier = words.iter().map(AsRef::as_ref).take_while(|word| *word != typed);
         earlier.fold(commands, |command, word| command.find_subcommand(word).unwrap_or(command))
@@ -116,7 +119,8 @@ fn advise(mut error: Error, commands: &Command, words: &[impl AsRef<OsStr>]) -> 
             // Remove clap's own tip, which is to pass the flag as a value.
             error.remove(ContextKind::Suggested);
             error.insert(ContextKind::SuggestedArg, ContextValue::String(format!("--{name}")));
-            // Replace clap's usage line, which contains clap's own guess at the flag.
+            // Replace clap's usage line, because it shows the flag that clap itself would have
+            // suggested.
             error.insert(ContextKind::Usage, ContextValue::StyledStr(command.clone().render_usage()));
         }
         if let Some(tip) = tip(command.get_name(), &typed) {

@@ -264,8 +264,8 @@ impl Admin {
         }
     }
 
-    /// Whether the subcommand needs the cluster file, because the members don't report enough of
-    /// its contents.
+    /// Whether the subcommand needs the cluster file. For these subcommands, member addresses
+    /// aren't enough, because the members don't report everything that the file contains.
     pub(crate) fn needs_file(&self) -> bool {
         matches!(
             self.step,
@@ -378,8 +378,9 @@ impl Admin {
             Step::Change(change) => change.run(invocation).await,
             Step::Certificates { directory, user: Some(user) } => {
                 let now = SystemTime::now();
-                // Read the file again to get the certificate directory that the processes use. In
-                // `invocation`, the output directory has replaced it.
+                // Read the cluster file again, to get the certificate directory that the cluster's
+                // processes use. `invocation.cluster` can't provide it, because its certificate
+                // directory was overridden with this command's output directory.
                 let cluster = Cluster::read(invocation.file.clone().unwrap_or_default())?;
                 let own = certificates::make_for_user(&cluster, &directory, &user, now)?;
                 let own = own.display();
@@ -445,8 +446,9 @@ fn members_object(present: &Membership, next: Option<u64>) -> Value {
     })
 }
 
-/// Prints how many disks the cluster can lose. For a new cluster, this is computed from the cluster
-/// file, because it has no data and its learners may not be running yet.
+/// Prints how many disks the cluster can lose. For a new cluster, the number is computed from the
+/// cluster file instead of the members' status. Such a cluster has no data yet, and its learners
+/// may not be running.
 async fn report_spare_disks(cluster: &Cluster, has_data: bool) {
     let (acceptors, learners) = (cluster.quorums.count(), cluster.learners.len());
     let spare = match has_data {
@@ -512,8 +514,8 @@ async fn limit(
         done?;
     }
 
-    // Read the value limit before the status. The learner that answers this read has also applied
-    // the newest quota.
+    // Read the value limit first. When this read returns, the learner that answered it has also
+    // applied the newest quota. The status that is requested next can therefore show that quota.
     let value_limit = client.value_limit().await?;
     let quota = status::status(&invocation.cluster).await.total;
     let object = json!({
@@ -522,8 +524,8 @@ async fn limit(
         "value_bytes": value_limit,
     });
 
-    // Scripts expect the quota to be the only line, so the value limit is printed only if it was
-    // raised.
+    // Scripts expect a single line, with the quota. So add a line for the value limit only if
+    // `--value-bytes` was given, or if the limit was raised earlier.
     let text = if value_bytes.is_some() || value_limit > invocation.cluster.limits.value_bytes {
         let total = quota.map_or("no limit of the total size".into(), status::quota_usage);
         format!("{total}\na value may have {value_limit} bytes")

@@ -1,4 +1,5 @@
-//! `synod explain`: prints the distributed trace of one slot, or the recent control messages.
+//! `synod explain`: prints the distributed trace of one slot. With `--control`, it instead prints
+//! the recent messages that manage the cluster, such as those for handovers and upgrades.
 
 use clap::Args;
 use synod_operator::explain::{Stopwatch, control_trace, slot_trace};

@@ -124,8 +124,8 @@ impl Recover {
     }
 }
 
-/// Writes the backup to standard output. In a container without a shell, this is the only way to
-/// get the file out.
+/// Writes the recovered backup to standard output. If the command runs in a container without a
+/// shell, this is the only way to get the backup out of the container.
 fn pipe(mut rescue: Rescue) -> anyhow::Result<Exit> {
     io::copy(&mut rescue.open_backup()?, &mut Output)?;
     Output.flush()?;
@@ -137,9 +137,10 @@ fn pipe(mut rescue: Rescue) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Builds the context for the new cluster from the cluster file given with `--into`. If that file
-/// configures no protection and has addresses other than loopback, the old cluster's certificates
-/// or `--insecure` apply.
+/// Builds the context for the new cluster from the cluster file given with `--into`.
+///
+/// Connections to other hosts need either certificates or `--insecure`. If the file has addresses
+/// other than loopback but configures neither, the new cluster uses the old cluster's setting.
 fn other_cluster(file: &Path, old: &Invocation) -> anyhow::Result<Invocation> {
     let mut cluster = Cluster::read(file)?;
     let settings =

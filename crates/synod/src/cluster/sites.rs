@@ -69,8 +69,9 @@ fn print_placement(cluster: &Cluster, placement: &Placement, output: Format) {
     }
 }
 
-/// The sites and priorities that the members of `cluster` report. Missing sites are taken from the
-/// cluster file, as is the whole placement if no member reports one.
+/// The sites and priorities that the members of `cluster` report. If a member's site isn't
+/// reported, it is taken from the cluster file. If nothing is reported at all, both sites and
+/// priorities come from the file.
 pub(super) async fn known_placement(invocation: &Invocation, cluster: &Cluster) -> Placement {
     let file = &invocation.settings.placement;
     let Some(reported) = synod_operator::placement(cluster).await else { return file.clone() };
@@ -79,8 +80,8 @@ pub(super) async fn known_placement(invocation: &Invocation, cluster: &Cluster) 
     cluster.nodes().chain(cluster.observers()).map(location).collect()
 }
 
-/// Prints which sites `cluster` can lose if all its members are up. Prints a warning if it can't
-/// lose any site.
+/// Prints which sites `cluster` can lose and still keep serving, assuming that all its members are
+/// up. Prints a warning if it can't afford to lose any site.
 pub(super) fn report_tolerance(cluster: &Cluster, placement: &Placement) {
     match SiteTolerance::new(cluster, placement, |_| true) {
         Some(sites) if sites.may_lose.is_empty() => eprintln!("warning: {sites}"),

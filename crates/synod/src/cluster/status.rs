@@ -28,7 +28,8 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    /// Exits with the code for "no quorum" if the acceptors that are up can't choose a value.
+    /// Prints the status. The exit code is that for "no quorum" if too few acceptors are up to
+    /// choose a value.
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let began = Instant::now();
         let overview = loop {

@@ -17,8 +17,8 @@ pub(crate) fn reader(input: impl Read) -> impl Read {
 /// error messages.
 pub(crate) fn decode(bytes: &[u8], first: usize) -> Result<&str, Usage> {
     let not_utf8 = |line| Usage(format!("line {line} isn't UTF-8: save the file as UTF-8"));
-    // ASCII text that is encoded as UTF-16 or UTF-32 is also valid UTF-8, so detect it by its zero
-    // bytes.
+    // Reject UTF-16 and UTF-32. ASCII text in those encodings would pass as valid UTF-8, but it has
+    // a zero among its first two bytes.
     if bytes.iter().take(2).any(|byte| *byte == 0) {
         return Err(not_utf8(first));
     }
@@ -31,8 +31,9 @@ pub(crate) fn decode(bytes: &[u8], first: usize) -> Result<&str, Usage> {
 /// Splits text into lines at LF, CRLF and CR. A byte order mark is stripped from every line,
 /// because concatenated files may have several.
 ///
-/// A CR inside quotes belongs to its word, and doesn't end the line. `is_in_quotes` gets the part
-/// of a line before a CR, and returns whether that part ends inside quotes.
+/// A CR inside quotes is part of the quoted word, and doesn't end the line. For each CR,
+/// `is_in_quotes` is called with the line up to that CR, and must return whether a quote is still
+/// open.
 pub(crate) fn lines(text: &str, is_in_quotes: impl Fn(&str) -> bool) -> Vec<&str> {
     let mut lines = Vec::new();
     for line in text.split('\n').map(|line| line.trim_start_matches('\u{feff}').trim_end_matches('\r')) {
@@ -48,11 +49,12 @@ pub(crate) fn lines(text: &str, is_in_quotes: impl Fn(&str) -> bool) -> Vec<&str
     lines
 }
 
-/// Rejects a word whose quotes would probably be misread. For example, `{"a":1}` would lose its
-/// quotes, and a word in typographic quotation marks would keep them.
+/// Rejects a word that would probably not be parsed as the user intends, because of its quotes. For
+/// example, the JSON `{"a":1}` would lose its quotes and become `{a:1}`. Conversely, typographic
+/// (curly) quotation marks would become part of the word.
 ///
-/// `typed` is the rest of the line from the word's first character. `quotes` are the characters
-/// that the caller's syntax accepts as quotes.
+/// `typed` is the rest of the line, starting at the word's first character. `quotes` are the
+/// characters that the calling parser accepts as quotes.
 pub(crate) fn check_quotes(typed: &str, quotes: &[char]) -> Result<(), Usage> {
     // An opening quote without a closing quote is ordinary text, as in `'tis`.
     let is_enclosed = |opening: &[char], closing: &[char]| {

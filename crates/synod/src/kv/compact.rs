@@ -28,8 +28,8 @@ pub(crate) struct Compact {
 
 impl Compact {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        // A compaction succeeds even if it changes nothing. To report that case, first check
-        // whether the preceding revision is still readable.
+        // A compaction succeeds even if the history is already compacted. To be able to print
+        // "nothing to do", first try to read an arbitrary key at the preceding revision.
         let before = Revision(self.revision.saturating_sub(1));
         let read = invocation.probing_client().list(KeyRange::one("any")).at(before).next().await;
         invocation.client().compact(Revision(self.revision)).await?;

@@ -1,7 +1,8 @@
 //! `synod du`: prints the number of keys and their total size for each prefix.
 //!
-//! Keys are read in order, so the keys with the same prefix are adjacent. Memory is therefore
-//! needed only for the prefixes of the current key and for the largest finished rows.
+//! Keys are read in order, so the keys with the same prefix are adjacent. The output row of a
+//! prefix is therefore *finished* as soon as a key without that prefix arrives. Only the unfinished
+//! rows and the largest finished rows are kept in memory.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -104,7 +105,8 @@ async fn readable_parts(client: &Client, mut rest: KeyRange) -> Result<Vec<KeyRa
         checked => return checked.map(|_| vec![rest]),
     };
 
-    // For a user, the cluster returns only that user's own roles.
+    // The client may not read the whole range, so intersect the range with its permissions. When a
+    // user asks for the roles, the cluster returns only the roles of that user.
     let mut grants = Vec::from_iter(client.rights().await?.roles.into_values().flatten());
     grants.retain(|(_, access)| access.includes(Access::Read));
     grants.sort_by_key(|(keys, _)| keys.first.clone());
@@ -181,15 +183,16 @@ impl Tally<'_> {
         self.progress.keys.store(self.total.keys, Ordering::Relaxed);
     }
 
-    /// Finishes the open prefixes that `key` doesn't have, and opens the remaining prefixes of
-    /// `key`.
+    /// Updates `open` for the next key. Finishes the rows whose prefix doesn't match `key`, and
+    /// starts a row for each prefix of `key` that has none yet.
     fn open_prefixes_of(&mut self, key: &[u8]) {
         while let Some(row) = self.open.pop_if(|row| !key.starts_with(&row.name)) {
             self.finish(row);
         }
 
         while self.open.len() < self.options.depth {
-            // A level has at least one byte, so the first level of `/a/b` is `/a/`.
+            // Skip one byte before searching for the separator, so that the first prefix of `/a/b`
+            // is `/a/` and not `/`.
             let start = self.open.last().unwrap_or(&self.total).name.len() + 1;
             let Some(at) = (start..key.len()).find(|at| key[*at..].starts_with(&self.separator)) else {
                 break;
@@ -231,8 +234,9 @@ impl Tally<'_> {
     }
 }
 
-/// Prints the progress on standard error until it is dropped. It needs its own thread, because an
-/// etcd snapshot is verified and indexed before its first key is delivered.
+/// Prints the progress on standard error until it is dropped. It runs in its own thread instead of
+/// printing as keys arrive, because no key arrives while an etcd snapshot is being verified and
+/// indexed.
 struct Progress {
     keys: Arc<AtomicU64>,
     _running: mpsc::Sender<()>,

@@ -1,7 +1,7 @@
 //! `synod import`: writes the keys from an export by Synod, Consul or etcdctl to the cluster.
 //!
-//! All input is read and validated before the first put. Invalid input therefore changes nothing,
-//! and a `synod list` that is piped into the command never has to wait for the puts.
+//! All input is read and validated before the first put, so invalid input changes nothing. It also
+//! means that in `synod list | synod import`, the listing never has to wait for the puts.
 
 mod formats;
 
@@ -65,8 +65,9 @@ impl Import {
         let input = self.read(invocation).map_err(unusable)?;
         let mut limits = invocation.cluster.limits;
 
-        // Request the cluster's current value limit only if a value could exceed the configured
-        // limit.
+        // The limit on a value's size may have been raised above the one in the cluster file. Ask
+        // the cluster for the current limit, unless the whole input is too small for that to
+        // matter.
         if input.len() as u64 > limits.value_bytes {
             limits.value_bytes = invocation.client().value_limit().await?;
         }
@@ -151,9 +152,9 @@ impl Import {
     }
 }
 
-/// Sends the request `call` for each entry, with several requests in flight, and passes the replies
-/// to `answered` in key order. After an error, it sends no more requests, but waits for those in
-/// flight.
+/// Calls `call` for each entry to send a request, and keeps several requests in flight. Passes the
+/// replies to the callback `answered`, in key order. After an error, it sends no more requests, but
+/// waits for those in flight.
 async fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send + 'static>(
     invocation: &Invocation,
     entries: Entries,

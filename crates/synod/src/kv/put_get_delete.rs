@@ -243,8 +243,9 @@ impl Get {
         self.until.as_ref().is_none_or(|value| record.value == value.as_bytes())
     }
 
-    /// Implements `--wait` and `--until`: returns the first matching record, even if it existed
-    /// only briefly. Returns `None` on timeout, or if neither flag is given.
+    /// Implements `--wait` and `--until`: waits until the key exists, and has the value given with
+    /// `--until`, if any. Returns the first such record, even if it has been overwritten since.
+    /// Returns `None` on timeout, or if neither flag is given.
     async fn wait(&self, client: &Client, key: &Bytes) -> Result<Option<Record>, CallError> {
         let Some(timeout) = self.wait.or(self.until.as_ref().map(|_| Duration::MAX)) else {
             return Ok(None);
@@ -351,8 +352,8 @@ async fn delete_all(client: &Client, mut keys: KeyRange, output: Format) -> anyh
     Ok(if deleted > 0 { Exit::Ok } else { Exit::Failed })
 }
 
-/// Reads the value of a put from standard input. It stops one byte beyond the largest possible
-/// value, which is enough for an oversized value to be refused.
+/// Reads the value of a put from standard input. It reads at most one byte more than the largest
+/// allowed value. That extra byte ensures that an oversized value is refused instead of truncated.
 fn read_value(invocation: &Invocation) -> anyhow::Result<Bytes> {
     let stdin = invocation.input()?;
     if stdin.is_terminal() {

@@ -1,7 +1,10 @@
 //! Parses the JSON exports of Synod, Consul and etcd, for `synod import`.
 //!
-//! All three formats have objects with `key` and `value`, but encode these fields differently. The
-//! format is detected from an object's other fields, unless `--from` specifies it. An object
+//! All three formats have objects with `key` and `value`, but encode these fields differently. etcd
+//! encodes both in base64, Consul only the value, and Synod neither.
+//!
+//! Unless `--from` specifies the format, it is detected from an object's other fields. For example,
+//! etcd's objects have a `mod_revision`, and Consul's have a number called `flags`. An object
 //! without such fields is "unmarked", and is read in Synod's format.
 
 use std::collections::BTreeSet;
@@ -88,32 +91,42 @@ struct Reader<F> {
     evidence: MisreadEvidence,
 }
 
-/// Evidence that the format was detected wrongly. It can only be judged after the whole input has
-/// been read.
+/// Evidence that the format was detected wrongly, which would import garbled keys or values. It is
+/// judged after the whole input has been read.
+///
+/// Plain words such as `true` or `8080` happen to be valid base64. So a string counts as "evidently
+/// base64" only if it also ends with the padding `=`, or decodes to printable ASCII.
 #[derive(Default)]
 struct MisreadEvidence {
     /// The number of objects in etcd's format.
     etcd_keys: usize,
-    /// How many of those objects have a value. etcd omits the field if the value is empty.
+    /// How many of those objects have a `value` field. If none has, the export was probably made
+    /// with `--keys-only`. But etcd also omits the field for an empty value.
     etcd_values: usize,
     /// The number of unmarked objects.
     unmarked: usize,
-    /// How many unmarked objects have a key and a value that are valid base64, as etcd's would.
+    /// How many unmarked objects could be etcd's, because the value is valid base64 and the key is
+    /// the base64 encoding of text.
     encoded: usize,
-    /// Whether one of the `encoded` objects has base64 padding, or decodes to readable text. Plain
-    /// words that happen to be valid base64 rarely do either.
+    /// Whether one of the `encoded` objects is evidently base64: its key or value has padding, or
+    /// both decode to printable ASCII.
     is_evident: bool,
-    /// Whether an unmarked object has a base64 value, and a `flags` field that may have been
-    /// Consul's number before a tool converted it.
+    /// Whether an unmarked object looks like an edited Consul object. It has a base64 value and a
+    /// `flags` field, but `flags` isn't a plain number. For example, a script may have turned the
+    /// number into `null` or `"0x2a"`.
     may_be_consuls: bool,
     /// Whether any object is in Consul's format.
     has_consuls: bool,
-    /// Whether an unmarked object has a value that is evidently base64. Together with
-    /// `has_consuls`, this suggests a Consul export from which a tool has removed the `flags` that
-    /// are 0.
+    /// Whether an unmarked object has a value that is evidently base64. This is suspicious if other
+    /// objects are in Consul's format. The whole input may then come from Consul, and a script may
+    /// have removed each `flags` field that was 0.
     has_encoded_value: bool,
-    /// Whether any value is evidently base64, among the Consul objects whose `flags` is a string.
-    /// `None` if no such object has a value.
+    /// This concerns the objects that were read as Consul's and whose `flags` is a string, such as
+    /// `"1"`. `None` if none of them has a value. Otherwise, whether any of their values is
+    /// evidently base64.
+    ///
+    /// `Some(false)` is suspicious. `flags` may be a field that a user has added to a Synod export,
+    /// and the values may be plain text that must not be decoded.
     quoted_is_evident: Option<bool>,
 }
 
@@ -128,8 +141,8 @@ impl MisreadEvidence {
             self.has_encoded_value |= is_encoded;
             self.may_be_consuls |= match object.get("flags").or(object.get("Flags")) {
                 None | Some(Value::Array(_) | Value::Object(_)) => false,
-                // These may be a user's own `flags`, and plain values such as `true` are valid
-                // base64 too, so stronger evidence is needed.
+                // A boolean or a word in `flags` may be a field that a user has added to a Synod
+                // export. So suspect Consul only if the value is evidently base64.
                 Some(Value::Bool(_)) => is_encoded,
                 Some(Value::String(word)) if word.starts_with(char::is_alphabetic) => is_encoded,
                 Some(_) => true,
@@ -246,7 +259,7 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             self.evidence.etcd_values += usize::from(has_any(object, &["value"]));
         }
 
-        // If a key occurs twice, the later entry wins.
+        // Track which keys have leases. If a key occurs twice, only its later entry counts.
         if is_set(&object["lease"]) {
             self.leased.insert(key.clone());
         } else {
@@ -268,10 +281,12 @@ fn has_any(object: &Value, fields: &[&str]) -> bool {
 
 /// Detects which program wrote an object, from the fields that are specific to that program.
 ///
-/// Users add their own fields to Synod's exports. Synod's fields therefore take precedence, and the
-/// fields of etcd and Consul count only if they contain numbers.
+/// Users may add fields to a Synod export, and their names may clash with those of etcd or Consul.
+/// So Synod's fields are checked first, and the fields of etcd and Consul count only if they
+/// contain numbers.
 fn detect_source(object: &Value) -> Option<Source> {
-    // etcd's JSON API writes numbers as strings, and so do some tools that convert exports.
+    // Accept a number in quotes too, because etcd's JSON API and some conversion tools write
+    // numbers as strings.
     let is_number = |field: &str| {
         object[field].is_number()
             || object[field].as_str().is_some_and(|text| text.trim().parse::<u64>().is_ok())
