@@ -203,7 +203,7 @@ impl<S: Storage> ApplyLoop<'_, S> {
         self.divergence.on_installed(slot, state.machine.state_hash());
         self.tombstones.on_installed();
         self.range_queries.on_installed();
-        self.watches.on_installed(state, effects);
+        self.watches.on_installed(self.admission, state, effects);
         self.sessions.on_installed(self.admission, self.outbox, state, effects);
         self.run(effects);
     }

@@ -8,6 +8,9 @@
 //! As in etcd's watchable store, a watch is either [unsynced], and scans the history, or
 //! [synced], and waits for the next slot that changes its keys.
 //!
+//! A synced watch that loses its permission ends with that change, and not in place of its next
+//! event, which a client that watches again would miss (A7).
+//!
 //! A restored cluster reuses revisions of the old one. So in a restored cluster, a watch from a
 //! revision that the cluster hasn't reached belongs to another history, and ends. Whether the
 //! cluster was restored is replicated state; below cluster version 3, only the history records it.
@@ -46,6 +49,8 @@ pub(crate) struct Watches {
     /// Watches whose cursor is ahead of this learner, and that would end as denied or as of another
     /// history, until a quorum read has shown whether the learner only lags.
     ahead: BTreeSet<WatchId>,
+    /// The number of changes of users and roles when the synced watches were last checked.
+    checked_rights: u64,
 }
 
 /// Who has sent a watch, and what its events carry.
@@ -263,11 +268,41 @@ impl Watches {
             self.synced.remove(watch);
             send_result(client, id, result, state, effects);
         }
+
+        if self.checked_rights != state.machine.authorizer().rights().changes {
+            self.end_denied(admission, state, effects);
+        }
+    }
+
+    /// Ends the synced watches whose clients may not read their keys any more.
+    #[cold]
+    fn end_denied<S: Storage>(&mut self, admission: &mut Admission, state: &State<S>, effects: &mut Out) {
+        self.checked_rights = state.machine.authorizer().rights().changes;
+        for watch @ (client, id) in self.synced.matching(|_, _| true) {
+            let admitted = admission.admit(client, Request::WatchEvents(self.synced.keys(watch)), state);
+            let Err(Rejection::Denied(refusal)) = admitted else { continue };
+            // Its read barrier decides.
+            if self.ahead.contains(&watch) {
+                continue;
+            }
+
+            // A learner that is behind the client may have yet to apply a later grant. The retry
+            // waits for a read barrier.
+            let may_lag = self.synced.cursor(watch).revision > state.machine.revision();
+            let result = if may_lag { QueryResult::RETRY_AT_ONCE } else { QueryResult::Refused(refusal) };
+            self.synced.remove(watch);
+            send_result(client, id, result, state, effects);
+        }
     }
 
     /// A snapshot was installed. The changes that it skipped aren't known here, so the watches that
     /// need them must go to another learner, or wait for the backfill.
-    pub(crate) fn on_installed<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
+    pub(crate) fn on_installed<S: Storage>(
+        &mut self,
+        admission: &mut Admission,
+        state: &State<S>,
+        effects: &mut Out,
+    ) {
         let oldest = state.machine.revision();
         let result = if state.expects_history {
             QueryResult::RETRY_AT_ONCE
@@ -283,6 +318,7 @@ impl Watches {
                 effects,
             );
         }
+        self.end_denied(admission, state, effects);
     }
 
     /// Answers with `result` the synced watches whose keys and cursor match.

@@ -95,8 +95,9 @@ fn a7_a_watch_ends_with_its_right() {
         USER,
         ToLearner::Watch(WatchRequest { id: 1, keys: KeyRange::one("a"), after, at_once: false }),
     );
-    asked.change(&RightsChange::Take { user: "u".into(), role: "r".into() });
-    let replies = asked.call(Operation::Put { key: b"a", value: b"secret" });
+    let take = wire::encode_opaque(&RightsChange::Take { user: "u".into(), role: "r".into() });
+    let mut replies = asked.call(Operation::Rights { change: &take });
+    replies.extend(asked.call(Operation::Put { key: b"a", value: b"secret" }));
     let is_over = |message: &ToClient| {
         matches!(message, ToClient::Seen(QueryReply { sight: QueryResult::Refused(Refusal::Denied), .. }))
     };

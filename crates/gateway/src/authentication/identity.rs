@@ -43,6 +43,8 @@ use crate::util::lock;
 static TOKEN_HEADERS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
 /// How long the check of a formerly valid token waits for a quorum before it uses the cached view.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The shortest time between two checks of an idle stream's token.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of tokens that a view remembers as verified.
 const MAX_VERIFIED: usize = 1_024;
 
@@ -291,5 +293,20 @@ impl Login {
             self.epoch = view.epoch;
         }
         Ok(())
+    }
+
+    /// Waits until [`Login::confirm`] finds the token invalid. This is cancel-safe.
+    pub(crate) async fn revoked(&mut self) {
+        loop {
+            if !self.is_certified {
+                self.authenticator.membership.poller().epoch_ended(self.epoch).await;
+            }
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+
+            // Any other error leaves open whether the token is valid.
+            if matches!(self.confirm().await, Err(EtcdError::BadToken)) {
+                return;
+            }
+        }
     }
 }

@@ -180,6 +180,7 @@ pub(crate) struct ClusterPoller {
     has_leader: watch::Sender<bool>,
     /// How often a connection to a learner has broken, or tokens have ended with a card.
     epoch: AtomicU64,
+    epoch_changed: Notify,
     keys: KeyRing,
     /// The highest round of a leader's ballot that this cluster has reported.
     round: watch::Sender<u64>,
@@ -219,6 +220,7 @@ impl ClusterPoller {
             leader_seen_at,
             has_leader,
             epoch,
+            epoch_changed: Notify::new(),
             keys,
             round,
             ballot: Mutex::new(Ballot::NONE),
@@ -350,6 +352,19 @@ impl ClusterPoller {
     /// unsigned tokens stop being valid.
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the epoch differs from this one.
+    pub(crate) async fn epoch_ended(&self, epoch: u64) {
+        let changed = self.epoch_changed.notified();
+        if self.epoch() == epoch {
+            changed.await;
+        }
+    }
+
+    fn advance_epoch(&self) {
+        self.epoch.fetch_add(1, Ordering::Relaxed);
+        self.epoch_changed.notify_waiters();
     }
 
     /// The id of the cluster. Waits a moment if no learner is connected.
@@ -649,7 +664,9 @@ impl Polls<'_> {
                 }
                 freshness.inspect(|freshness| poller.on_freshness(reports, cluster, *freshness));
                 cards.iter().for_each(|card| poller.keys.merge(card));
-                poller.epoch.fetch_add(reports.merge_cards(node, cards).into(), Ordering::Relaxed);
+                if reports.merge_cards(node, cards) {
+                    poller.advance_epoch();
+                }
 
                 if let Some(id) = connection.cluster() {
                     reports.clusters.insert(node, id);
@@ -708,8 +725,9 @@ impl PollHandler for Polls<'_> {
         }
         self.poller.reports.send_if_modified(|reports| {
             reports.troubles.remove(&node);
-            let was_connected = reports.clusters.remove(&node).is_some();
-            self.poller.epoch.fetch_add(was_connected.into(), Ordering::Relaxed);
+            if reports.clusters.remove(&node).is_some() {
+                self.poller.advance_epoch();
+            }
             false
         });
         self.node_failed.notify_one();

@@ -115,10 +115,25 @@ fn streaming_response<A: Framed>(
     let is_compared = guards.needs_leader;
     let guarded = stream::try_unfold((Arc::clone(&ctx), guards, batches.boxed()), |mut state| async {
         let (ctx, Guards { needs_leader, login }, batches) = &mut state;
-        let next = if *needs_leader {
-            ctx.membership.poller().while_has_leader(batches.try_next().map_err(EtcdError::Other)).await?
-        } else {
-            batches.try_next().await?
+        let next = async {
+            if *needs_leader {
+                ctx.membership.poller().while_has_leader(batches.try_next().map_err(EtcdError::Other)).await
+            } else {
+                batches.try_next().await.map_err(EtcdError::Other)
+            }
+        };
+        // An idle stream ends too. If it ended in place of its next message, a client that watches
+        // again would miss that event.
+        let revoked = async {
+            match login {
+                Some(login) => login.revoked().await,
+                None => std::future::pending().await,
+            }
+        };
+        let next = tokio::select! {
+            biased;
+            next = next => next?,
+            () = revoked => return Err(EtcdError::BadToken.into()),
         };
 
         while let Some(login) = login

@@ -146,9 +146,12 @@ fn a7_a_right_that_is_taken_away_ends_its_watch_before_the_next_change() {
         Some(QueryResult::Refused(Refusal::Denied))
     );
     assert_eq!(result(&fixture.driver.receive(C7, watch(2, KeyRange::one("a")))), None);
-    fixture.change(&RightsChange::Take { user: "u".into(), role: "r".into() });
-    let sent = fixture.call(Operation::Put { key: b"a", value: b"secret" });
+    let sent = fixture.change(&RightsChange::Revoke { role: "r".into(), keys: KeyRange::one("b") });
+    assert_eq!(result(&sent), None, "the watch doesn't need that permission");
+
+    let sent = fixture.change(&RightsChange::Take { user: "u".into(), role: "r".into() });
     assert_eq!(result(&sent), Some(QueryResult::Refused(Refusal::Denied)));
+    assert_eq!(result(&fixture.call(Operation::Put { key: b"a", value: b"secret" })), None);
 }
 
 #[test]
@@ -200,4 +203,33 @@ fn a7_a_learner_that_lags_judges_a_watch_only_after_a_quorum_read() {
         let answer = |acceptor| quorum_reads::answer(&mut fixture.driver, acceptor, INCARNATION + 1, 0);
         assert_eq!(result(&(1..=3).flat_map(answer).collect()), Some(expected));
     }
+}
+
+#[test]
+fn a7_a_learner_that_lags_ends_no_watch_for_a_revocation_that_may_be_undone() {
+    let mut fixture = Fixture::new();
+    let after = WatchCursor { revision: synod_protocol::Revision(9), more: 0 };
+    let watch = WatchRequest { id: 1, keys: KeyRange::one("a"), after, at_once: false };
+    assert_eq!(result(&fixture.driver.receive(C7, ToLearner::Watch(watch))), None);
+
+    let sent = fixture.change(&RightsChange::Take { user: "u".into(), role: "r".into() });
+    assert_eq!(result(&sent), Some(QueryResult::RETRY_AT_ONCE));
+}
+
+#[test]
+fn a7_a_watch_gets_no_event_from_the_slot_that_revokes_its_right() {
+    let mut fixture = Fixture::new();
+    let after = WatchCursor { revision: fixture.driver.learner.state.machine.revision(), more: 0 };
+    let watch = WatchRequest { id: 1, keys: KeyRange::one("a"), after, at_once: false };
+    fixture.driver.receive(C7, ToLearner::Watch(watch));
+
+    let take = wire::encode_opaque(&RightsChange::Take { user: "u".into(), role: "r".into() });
+    let (session, lowest) = (fixture.session, fixture.sequence + 1);
+    let call = |sequence, operation| Command::Call(Call { session, sequence, lowest, operation });
+    let slot = batch(&[
+        call(lowest, Operation::Rights { change: &take[..] }),
+        call(lowest + 1, Operation::Put { key: b"a", value: b"secret" }),
+    ]);
+    let sent = fixture.driver.choose(fixture.driver.applied() + 1, &[slot]);
+    assert_eq!(result(&sent), Some(QueryResult::Refused(Refusal::Denied)));
 }

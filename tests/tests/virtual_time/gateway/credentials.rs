@@ -5,6 +5,7 @@ mod callers;
 mod connection;
 mod foreign;
 mod lasting;
+mod watches;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

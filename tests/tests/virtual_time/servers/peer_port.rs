@@ -50,11 +50,14 @@ fn a7_logins_hold_at_the_peer_port_and_a_members_key_counts_until_its_removal() 
         first.put("secret", "hidden").await;
         let outsider = client(bare_file(first));
         assert!(reads(&outsider).await, "the client ports are open too");
+        let mut watch = outsider.watch(synod_client::KeyRange::one("secret"));
+        timeout(SECOND, watch.next()).await.unwrap_err();
 
         let token = switch_logins_on(first).await;
         assert!(!reads(&client(bare_file(first))).await, "A7: a new outsider reads");
         sleep(2 * SECOND).await;
         assert!(!reads(&outsider).await, "A7: an open connection keeps its rights");
+        timeout(30 * SECOND, watch.next()).await.expect("its watch is told").unwrap_err();
         for number in [1, 9] {
             let mut guessed = bare_file(first);
             guessed.set_member_key(KeySource::Own(MemberKey { number, secret: 7 }));
