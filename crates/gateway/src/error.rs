@@ -1,6 +1,8 @@
 //! Maps Synod's errors to etcd's gRPC codes and messages. Clients compare these texts, so they must
 //! not change.
 
+pub(crate) mod details;
+
 use std::error::Error;
 use std::fmt;
 use std::panic::Location;
@@ -109,6 +111,16 @@ impl EtcdError {
 
     pub(crate) fn invalid(text: &str) -> EtcdError {
         EtcdError::new(Code::InvalidArgument, text)
+    }
+
+    /// Refuses a transaction that is too large only with the values that its puts keep.
+    pub(crate) fn kept_values_too_large(kept_bytes: usize) -> EtcdError {
+        let cause = format!(
+            "the transaction keeps at least {kept_bytes} bytes of values with ignore_value. Synod writes those values \
+             again, so they count towards the size limit of a transaction: split it into smaller transactions"
+        );
+        let status = with_prefix(Code::InvalidArgument, "request is too large");
+        EtcdError::Other(too_large(details::with_cause(&status, cause)))
     }
 
     pub(crate) fn no_lease() -> EtcdError {

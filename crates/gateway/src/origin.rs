@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tracing::warn;
 
-use crate::error::{TooLarge, is_denial, is_too_large};
+use crate::error::{TooLarge, details, is_denial, is_too_large};
 use crate::read_progress::ReadProgress;
 use crate::util::lock;
 
@@ -83,7 +83,8 @@ impl Origin {
     /// empty for no user.
     pub(crate) fn log_denial(&self, user: &str, status: &Status) {
         if is_too_large(status) && self.peer.denials.admit("too large", self.peer.address).is_some() {
-            warn!("refused {} from {}: {}; {TooLarge}", self.method, self.peer.address, status.message());
+            let why = details::cause(status).unwrap_or_else(|| status.message().into());
+            warn!("refused {} from {}: {why}; {TooLarge}", self.method, self.peer.address);
         }
         if !is_denial(status) {
             return;

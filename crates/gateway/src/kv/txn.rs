@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use synod_client::txn::{Comparison, Condition, Predicate};
 use synod_client::{CallError, Failure, KeyRange};
+use synod_protocol::MAX_VALUE_BYTES;
 use synod_protocol::command::{Record, Refusal};
 use synod_protocol::message::Consistency;
 use synod_protocol::txn::StepResult;
@@ -22,7 +23,7 @@ use crate::api::etcdserverpb::{
 };
 use crate::context::CallContext;
 use crate::convert::{key_range, parse_lease_id, parse_revision};
-use crate::error::EtcdError;
+use crate::error::{EtcdError, is_too_large};
 use crate::kv::compare::condition;
 use crate::kv::moved_ticket;
 use crate::kv::pagination::memory_bytes;
@@ -38,6 +39,8 @@ use crate::limits::response_budget::Share;
 const MAX_ATTEMPTS: usize = 1_000;
 /// Attempts after which an unexplained refusal is no longer blamed on concurrent changes.
 const UNEXPLAINED_REFUSALS: usize = 3;
+/// No cluster accepts a transaction that keeps so many bytes of values, so no more are read.
+const MAX_KEPT_BYTES: usize = 2 * MAX_VALUE_BYTES as usize;
 
 /// What must be read before a transaction can be planned.
 enum Prefetched {
@@ -55,6 +58,8 @@ struct Guards {
     /// These spare the right to a lease that a put keeps. They count against the limits of a
     /// transaction, so they are added only after a denial.
     leases: Vec<Condition<Bytes>>,
+    /// The size of the values that puts keep, which the transaction has to write again.
+    kept_bytes: usize,
 }
 
 impl Guards {
@@ -62,6 +67,7 @@ impl Guards {
     fn add(&mut self, put: &PutRequest, record: Option<&Record>, form: Form) {
         let on_key = |test| Condition { keys: KeyRange::one(put.key.clone()), test };
         let lease = record.and_then(|record| record.lease);
+        self.kept_bytes += record.map_or(0, |record| record.value.len());
 
         // Concurrent puts that keep the lease don't conflict with each other.
         if record.is_some() && !put.ignore_value && form == Form::Cheapest {
@@ -133,7 +139,7 @@ impl CallContext {
 
         for attempt in 0..MAX_ATTEMPTS {
             share.rewind(0);
-            let (prefetched, Guards { unchanged: mut guards, mut leases }) =
+            let (prefetched, Guards { unchanged: mut guards, mut leases, kept_bytes }) =
                 self.prefetch(request, is_serializable, form, share).await?;
             if was_denied {
                 guards.append(&mut leases);
@@ -151,6 +157,14 @@ impl CallContext {
                     Err(EtcdError::Denied) if !leases.is_empty() => {
                         was_denied = true;
                         None
+                    }
+                    // The request itself is within the limit, so the client can't see the cause.
+                    Err(EtcdError::Other(status))
+                        if is_too_large(&status)
+                            && kept_bytes > 0
+                            && prost::Message::encoded_len(request) as u64 <= self.value_limit() =>
+                    {
+                        return Err(EtcdError::kept_values_too_large(kept_bytes));
                     }
                     outcome => outcome?,
                 },
@@ -297,8 +311,11 @@ impl CallContext {
                     } else {
                         metadata.next().flatten()
                     };
-                    share.add_result(record.as_ref().map_or(0, |record| record.value.len()))?;
                     guards.add(put, record.as_ref(), form);
+                    if guards.kept_bytes > MAX_KEPT_BYTES {
+                        return Err(EtcdError::kept_values_too_large(guards.kept_bytes));
+                    }
+                    share.add_result(record.as_ref().map_or(0, |record| record.value.len()))?;
                     let missing = || Prefetched::Refused(EtcdError::KeyNotFound, Some(put.key.clone()));
                     prefetched.push(record.map_or_else(missing, Prefetched::Current));
                 }

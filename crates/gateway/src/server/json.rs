@@ -25,6 +25,7 @@ use tonic::{Code, Status};
 
 use crate::api::DESCRIPTORS;
 use crate::context::CallContext;
+use crate::error::details;
 use crate::grpc::{self, RequestReader};
 use crate::kv::split_page;
 use crate::limits::CallerLimiter;
@@ -308,7 +309,8 @@ fn stream_error(status: &Status) -> Value {
 
 pub(crate) fn error_response(status: &Status) -> Response<Body> {
     let (text, code) = (json!(status.message()), i32::from(status.code()));
-    let json = format!(r#"{{"error":{text},"code":{code},"message":{text}}}"#);
+    let details = details::to_json(status).map(|list| format!(r#","details":{list}"#)).unwrap_or_default();
+    let json = format!(r#"{{"error":{text},"code":{code},"message":{text}{details}}}"#);
     let mut response = text_response(http_code(status.code()), "application/json", json);
     if status.code() == Code::Unauthenticated
         && let Ok(why) = status.message().parse()

@@ -41,3 +41,31 @@ fn the_request_size_that_all_members_name_is_in_force_for_good() {
         assert_eq!(large_put(first).await, "");
     });
 }
+
+#[test]
+fn a_transaction_that_keeps_too_many_bytes_is_refused_with_that_cause() {
+    for_seeds(async || {
+        let all = hosts::<1>();
+        found(&all, "").await;
+        let value = "x".repeat(900_000);
+        for key in 0..12 {
+            let put = all[0].call("kv/put", json!({"key": format!("k{key}"), "value": value})).await;
+            assert_eq!(error_of(&put), "");
+        }
+
+        let keep = |key| json!({"request_put": {"key": format!("k{key}"), "ignore_value": true}});
+        let txn = async |success: Vec<_>| all[0].call("kv/txn", json!({"success": success})).await;
+        assert_eq!(error_of(&txn(vec![keep(0)]).await), "");
+        for count in [2, 12] {
+            let refusal = txn((0..count).map(keep).collect()).await;
+            assert_eq!(error_of(&refusal), "3 request is too large");
+            assert!(refusal["details"][0]["message"].to_string().contains("ignore_value"), "{refusal}");
+        }
+
+        // This one is too large by itself.
+        let put = |key| json!({"request_put": {"key": key, "value": value}});
+        let refusal = txn(vec![keep(0), put("a"), put("b")]).await;
+        assert_eq!(error_of(&refusal), "3 request is too large");
+        assert!(refusal["details"].is_null(), "{refusal}");
+    });
+}
