@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_saphyr::Spanned;
 use synod_operator::text::excerpt;
 
 use super::flag_table::{Row, Treatment};
 use super::flag_types::{Given, Written, bare, is_off, is_plain_false, is_true};
-use super::yaml::{self, Node};
+use super::yaml::{self, Node, Table, Value};
 
 pub(super) const INSECURE: &str = "insecure";
 pub(super) const CHECK_CONFIG: &str = "check-config";
@@ -28,11 +28,16 @@ const MEMBER_LISTS: [&str; 3] = ["initial-cluster", "initial-cluster-state", "fo
 /// The tables of a config file.
 const TABLES: [&str; 4] =
     ["client-transport-security", "peer-transport-security", "discovery-config", "socket-options"];
+/// The flags that etcd reads from a list in the file, without splitting its items.
+const LISTS_OF_TEXT: [&str; 4] =
+    ["peer-cert-allowed-cn", "peer-cert-allowed-hostname", "client-cert-allowed-hostname", "log-outputs"];
 
 /// The value of a flag, and where it comes from.
 #[derive(Clone, Debug)]
 struct Setting {
     text: String,
+    /// The items of a list in the file, where etcd lets them contain commas.
+    items: Option<Vec<String>>,
     written: Written,
 }
 
@@ -96,7 +101,7 @@ impl FlagTexts {
         }
 
         if let Some(Setting { text: path, .. }) = flags.0.remove("config-file") {
-            let file = yaml::read_text(&path).and_then(|text| FlagTexts::parse_file(&text));
+            let file = yaml::read_text(&path).and_then(|text| FlagTexts::parse_file(&text, &mut warnings));
             let mut file = file.with_context(|| format!("--config-file {path}"))?;
             // In the file, it would keep the member from ever starting.
             unknown.extend(file.0.remove_entry(CHECK_CONFIG).map(|(name, _)| name));
@@ -104,7 +109,7 @@ impl FlagTexts {
 
             let mut lost = std::mem::replace(&mut flags, file).0;
             lost.retain(|name, value| flags.0.get(name) != Some(value));
-            for (name, Setting { text, written }) in &lost {
+            for (name, Setting { text, written, .. }) in &lost {
                 ensure!(
                     !is_security_flag(name, text),
                     "{written} has no effect beside --config-file: put it into {path}"
@@ -119,7 +124,7 @@ impl FlagTexts {
         }
 
         for (name, setting) in flags.0.iter().filter(|(name, _)| !OWN_FLAGS.contains(&name.as_str())) {
-            let Setting { text: value, written } = setting;
+            let Setting { text: value, written, .. } = setting;
             if let Some(other) = flags.same_protection(name, value) {
                 warnings.push(format!(
                     "ignores the obsolete setting {written}, because {other} gives the same protection"
@@ -180,48 +185,87 @@ impl FlagTexts {
         if value.is_empty() {
             self.0.remove(name);
         } else {
-            self.0.insert(name.into(), Setting { text: value, written });
+            self.0.insert(name.into(), Setting { text: value, items: None, written });
         }
     }
 
     /// Reads YAML, or JSON. As in etcd, keys may have any letter case, and of two spellings the one
     /// that sorts last counts.
-    fn parse_file(text: &str) -> Result<FlagTexts> {
-        let text = text.trim_start_matches('\u{feff}');
+    fn parse_file(text: &str, warnings: &mut Vec<String>) -> Result<FlagTexts> {
+        let yaml::Document { settings, ignored_line } = yaml::parse(text)?;
+        warnings.extend(ignored_line.map(|line| {
+            format!("as etcd does, reads only the config file's first document, and ignores the rest from line {line} on")
+        }));
+
         let mut flags = FlagTexts::default();
         let mut nested = FlagTexts::default();
-        for (key, node) in &yaml::parse(text)? {
+        for (key, node) in &settings {
             let name = key.to_lowercase();
-            if let Node::Table(table) = &node.value
+            if let Value::Table(table) = &*node.value
                 && TABLES.contains(&&*name)
             {
                 for (key, node) in table {
                     if let Some(flag) = flag_in_table(&name, &key.to_lowercase()) {
-                        nested.set_from_file(&flag, key, node, text);
+                        nested.set_from_file(&flag, key, node);
                     }
                 }
-            } else {
-                flags.set_from_file(&name, key, node, text);
+            } else if !is_template(&name, node) {
+                flags.set_from_file(&name, key, node);
+            } else if has_security_word(&name) {
+                warnings.push(format!(
+                    "{key:?} in the config file is no setting, and counts only through its aliases"
+                ));
             }
         }
 
-        // etcd reads these only in their tables.
-        flags.0.extend(nested.0);
+        // etcd reads security settings only in their tables, and the others only at the top.
+        for (name, setting) in nested.0 {
+            if has_security_word(&name) || !flags.0.contains_key(&name) {
+                flags.0.insert(name, setting);
+            }
+        }
+
+        flags.check_converted_directory(&settings)?;
         Ok(flags)
     }
 
-    fn set_from_file(&mut self, name: &str, key: &str, node: &Spanned<Node>, file: &str) {
-        if matches!(node.value, Node::Null) {
+    fn set_from_file(&mut self, name: &str, key: &str, node: &Node) {
+        if matches!(*node.value, Value::Null) {
             return;
         }
 
-        // Names and tokens that look like numbers aren't converted: ids are derived from them.
-        let source = yaml::source_text(node, file);
-        let value = match yaml::integer(&source) {
+        let value = match node.integer() {
             Some(number) if Row::is_numeric(stable_name(name)) => number.to_string(),
-            Some(_) | None => node.value.as_flag(),
+            Some(_) | None => node.as_flag(),
         };
-        self.set(name, value, Written::new(key, ": ", &source).in_line(node.referenced.line()));
+        self.set(name, value, Written::new(key, ": ", &node.source_text()).in_line(node.line));
+
+        if let Value::List(items) = &*node.value
+            && LISTS_OF_TEXT.contains(&name)
+            && let Some(setting) = self.0.get_mut(name)
+        {
+            setting.items = Some(items.iter().map(Node::as_flag).filter(|item| !item.is_empty()).collect());
+        }
+    }
+
+    /// Release 0.1.5 converts unquoted text that looks like a number or a boolean. If that gave the
+    /// data directory another name, an upgrade must not start with an empty one.
+    fn check_converted_directory(&self, settings: &Table) -> Result<()> {
+        let (flag, suffix) =
+            if self.get("data-dir").is_some() { ("data-dir", "") } else { ("name", ".etcd") };
+        let has_data = |text: &str| Path::new(&format!("{text}{suffix}")).join("member").exists();
+        let Some(Setting { written, .. }) = self.setting(flag).filter(|it| !has_data(&it.text)) else {
+            return Ok(());
+        };
+
+        let nodes = settings.iter().filter(|(key, _)| key.eq_ignore_ascii_case(flag));
+        if let Some(former) = nodes.flat_map(|(_, node)| node.conversions()).find(|text| has_data(text)) {
+            bail!(
+                "{written} leads to an empty data directory, but release 0.1.5 read it as {former}, and {former}{suffix} has \
+                 data: write `{flag}: \"{former}\"` to keep that data, or put the value in quotation marks to start without it"
+            );
+        }
+        Ok(())
     }
 
     /// The flags that have no meaning here, each with the reason.
@@ -235,7 +279,8 @@ impl FlagTexts {
     }
 
     pub(super) fn given(&self, flag: &'static str) -> Option<Given<'_>> {
-        self.setting(flag).map(|Setting { text, written }| Given { flag, text, written })
+        let Setting { text, items, written } = self.setting(flag)?;
+        Some(Given { flag, text, items: items.as_deref(), written })
     }
 
     fn setting(&self, name: &str) -> Option<&Setting> {
@@ -257,6 +302,13 @@ fn current_name(name: &str) -> Option<String> {
         other => other,
     };
     (current != name && Row::of(current)?.treatment == Treatment::Obeyed).then(|| current.into())
+}
+
+/// Whether a key at the top of the file is no setting, but only holds values for aliases, as in
+/// `x-tls: &tls`. Its name then says nothing about security.
+fn is_template(name: &str, node: &Node) -> bool {
+    let is_flag = OWN_FLAGS.contains(&name) || Row::of(stable_name(name)).is_some();
+    !is_flag && (node.has_anchor || name.starts_with("x-"))
 }
 
 /// The flag for a key in one of [`TABLES`].
@@ -285,7 +337,7 @@ fn usual_spelling(name: &str) -> String {
 }
 
 /// Fails if a flag that etcd doesn't have mustn't be ignored.
-fn check_unknown(name: &str, Setting { text, written }: &Setting) -> Result<()> {
+fn check_unknown(name: &str, Setting { text, written, .. }: &Setting) -> Result<()> {
     let usual = usual_spelling(name);
     if is_security_flag(&usual, text) {
         let advice = match current_name(name) {
@@ -317,8 +369,12 @@ fn is_security_flag(name: &str, value: &str) -> bool {
         ("tls-min-version", "TLS1.2") | ("tls-max-version", "TLS1.3") | ("auth-token", "simple") => false,
         // The last two are what etcd shows when it calls itself.
         ("self-signed-cert-validity" | "client-cert-file" | "client-key-file", _) => false,
-        _ => !is_off(value) && name.split(['-', '_']).any(|word| SECURITY_WORDS.contains(&word)),
+        _ => !is_off(value) && has_security_word(name),
     }
+}
+
+fn has_security_word(name: &str) -> bool {
+    name.split(['-', '_']).any(|word| SECURITY_WORDS.contains(&word))
 }
 
 #[cfg(test)]
@@ -333,6 +389,10 @@ mod tests {
         FlagTexts::read(&arguments, variables.map(|(name, value)| (name.into(), value.into())))
     }
 
+    fn parse_file(text: &str) -> Result<FlagTexts> {
+        FlagTexts::parse_file(text, &mut Vec::new())
+    }
+
     #[test]
     fn flags_variables_and_config_file_are_equivalent() {
         let line = "ETCD_NAME=a ETCD_CLIENT_CRL_FILE= ETCD_MAX_WALS=5 -name 7 --auto-tls --peer-key-file=k --cors a,b";
@@ -340,15 +400,15 @@ mod tests {
         assert!(warnings.is_empty() && flags.meaningless().map(|(name, _)| name).eq(["max-wals"]));
         let file = "\u{feff}# etcd\r\nname: 7\r\nmax-wals: 5\nwal-dir:\ncors: [a, b]\n\
                     client-transport-security:\n  auto-tls: true\npeer-transport-security: {key-file: k, allowed-cn: []}";
-        assert_eq!(FlagTexts::parse_file(file).unwrap(), flags);
-        assert_eq!(FlagTexts::parse_file("# nothing\n").unwrap(), FlagTexts::default());
-        assert!(FlagTexts::parse_file("name = 7").is_err());
-        assert_eq!(FlagTexts::parse_file("name: a\nname: b").unwrap().get("name"), Some("b"));
+        assert_eq!(parse_file(file).unwrap(), flags);
+        assert_eq!(parse_file("# nothing\n").unwrap(), FlagTexts::default());
+        assert!(parse_file("name = 7").is_err());
+        assert_eq!(parse_file("name: a\nname: b").unwrap().get("name"), Some("b"));
         let discovery = "discovery-config: {discovery-token: t, endpoints: [e], dial-timeout: 1, secure: {}}";
-        let found = FlagTexts::parse_file(discovery).unwrap();
+        let found = parse_file(discovery).unwrap();
         assert!(found.0.keys().eq(["discovery-endpoints", "discovery-token"]), "{found:?}");
         let idle = "discovery-config: {discovery-token: '', endpoints: null, dial-timeout: 1}";
-        assert_eq!(FlagTexts::parse_file(idle).unwrap(), FlagTexts::default());
+        assert_eq!(parse_file(idle).unwrap(), FlagTexts::default());
     }
 
     #[test]
@@ -356,7 +416,7 @@ mod tests {
         let file = "Name: b\nname: a\nNAME: c\nEnable-GRPC-Gateway: no\npeer-client-cert-auth: true\n\
                     Client-Transport-Security: {trusted-CA-file: x, trusted-ca-file: }\n\
                     PEER-transport-security: {Allowed-CN: [p], client-cert-auth: off}";
-        let flags = FlagTexts::parse_file(file).unwrap();
+        let flags = parse_file(file).unwrap();
         assert_eq!(
             ["name", "trusted-ca-file", "peer-cert-allowed-cn"].map(|it| flags.get(it)),
             ["a", "x", "p"].map(Some)

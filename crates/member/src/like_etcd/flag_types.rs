@@ -60,6 +60,8 @@ pub struct BadValue {
 pub(super) struct Given<'a> {
     pub(super) flag: &'static str,
     pub(super) text: &'a str,
+    /// The items of a list, if the config file has separated them already.
+    pub(super) items: Option<&'a [String]>,
     pub(super) written: &'a Written,
 }
 
@@ -170,7 +172,7 @@ impl<const DEFAULT: bool> Switch<DEFAULT> {
 impl<const DEFAULT: bool> FlagType for Switch<DEFAULT> {
     const NAME: &'static str = "boolean";
 
-    fn parse(Given { flag, text, written }: Given<'_>) -> Result<Self, BadValue> {
+    fn parse(Given { flag, text, written, .. }: Given<'_>) -> Result<Self, BadValue> {
         match bare(text) {
             "" => Ok(Switch(None)),
             word if is_plain_false(word) => Ok(Switch(Some(false))),
@@ -200,7 +202,7 @@ impl FlagType for Vec<String> {
     const NAME: &'static str = "list";
 
     fn parse(given: Given<'_>) -> Result<Self, BadValue> {
-        Ok(items(given.text).map(Into::into).collect())
+        Ok(given.items.map_or_else(|| items(given.text).map(Into::into).collect(), <[String]>::to_vec))
     }
 }
 

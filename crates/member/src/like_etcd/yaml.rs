@@ -1,24 +1,56 @@
-//! Reads etcd's configuration file, which is YAML or JSON, and keeps the source text of each value.
+//! Reads etcd's configuration file, which is YAML or JSON, by the rules of go-yaml 2, as etcd does.
+//!
+//! The file is composed from the parser's events, and no scalar is given a type here. So text that
+//! looks like a number, a boolean or a date stays as it is written, and only a numeric flag asks
+//! for a [number](Node::integer).
 
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, HashMap};
 use std::io::Read;
+use std::rc::Rc;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use encoding_rs_io::DecodeReaderBytesBuilder;
-use serde::Deserialize;
-use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
-use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::{DuplicateKeyPolicy, Spanned};
+use serde_saphyr::granit_parser::{self, ErrorKind, Event, Parser, ScalarStyle, ScanError, Span, Tag};
 
-pub(super) type Table = BTreeMap<String, Spanned<Node>>;
+use super::flag_types::{is_plain_false, is_true};
 
-/// A value in the file.
-pub(super) enum Node {
+/// How deeply go-yaml lets collections nest.
+const MAX_NESTING: usize = 10_000;
+/// The levels of a collection that a flag's text shows. Aliases can make the rest enormous.
+const FLAG_LEVELS: usize = 3;
+
+pub(super) type Table = BTreeMap<String, Node>;
+
+/// A value, with the place where the file has it or an alias of it.
+#[derive(Clone)]
+pub(super) struct Node {
+    pub(super) value: Rc<Value>,
+    pub(super) line: u64,
+    /// Whether an anchor is defined on it or inside it.
+    pub(super) has_anchor: bool,
+}
+
+pub(super) enum Value {
     Null,
-    Scalar(serde_json::Value),
+    Scalar(Scalar),
     List(Vec<Node>),
     Table(Table),
+}
+
+pub(super) struct Scalar {
+    text: String,
+    /// How it is written, with its quotation marks.
+    source: String,
+    /// Whether its quotation marks or its tag make it a string, whatever it looks like.
+    is_string: bool,
+}
+
+/// The first document of a file. etcd reads no other.
+pub(super) struct Document {
+    pub(super) settings: Table,
+    /// The line at which more content follows it.
+    pub(super) ignored_line: Option<u64>,
 }
 
 /// Reads UTF-8, or like etcd also UTF-16 with a byte order mark.
@@ -33,106 +65,303 @@ pub(super) fn read_text(path: &str) -> Result<String> {
     })
 }
 
-pub(super) fn parse(text: &str) -> Result<Table> {
-    // As in etcd, a line that a script has appended overrides an earlier one.
-    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
-    let table: Option<Table> =
-        serde_saphyr::from_str_with_options(text, options).map_err(|error| anyhow!("{error}"))?;
-    Ok(table.unwrap_or_default())
-}
+pub(super) fn parse(text: &str) -> Result<Document> {
+    // In YAML 1.1, U+0085 is a line break.
+    let mut text = text.trim_start_matches('\u{feff}').replace('\u{85}', "\n");
+    loop {
+        let error = match compose(&text).map_err(anyhow::Error::downcast::<ScanError>) {
+            Ok(document) => return Ok(document),
+            Err(syntax_error) => syntax_error?,
+        };
+        let line = error.marker().line() as u64;
+        let at = error.marker().byte_offset().unwrap_or_default();
 
-/// How `node` is written in `file`. A table is elided, because it may contain secrets.
-pub(super) fn source_text(node: &Spanned<Node>, file: &str) -> String {
-    let span = node.defined.span();
-    match node.value {
-        Node::Null | Node::Scalar(_) => {
-            file.chars().skip(span.offset() as usize).take(span.len() as usize).collect()
+        // go-yaml stops at the brace that closes a file in JSON's style, whatever follows.
+        if let Some(start) = text.get(..at).map(str::trim)
+            && start.starts_with('{')
+            && start.ends_with('}')
+            && let Ok(document) = compose(&text[..at])
+        {
+            return Ok(Document { ignored_line: Some(line), ..document });
         }
-        Node::List(_) => format!("[{}]", node.value.as_flag()),
-        Node::Table(_) => "{...}".into(),
+
+        if respell(&mut text, at, error.kind()).is_none() {
+            bail!("invalid YAML in line {line}, column {}: {}", error.marker().col() + 1, error.info());
+        }
     }
 }
 
-/// The integer that etcd reads from this source text. This follows `resolve` in go-yaml 2, which
-/// differs from YAML 1.2. etcd then converts the file to JSON, where `8e9` becomes an integer.
-pub(super) fn integer(source: &str) -> Option<i128> {
-    let plain = source.replace('_', "").to_ascii_lowercase();
-    let unsigned = plain.strip_prefix(['+', '-']).unwrap_or(&plain);
-    if source.starts_with('_') {
-        return None;
+/// The parser follows YAML 1.2, which forbids a few spellings that go-yaml accepts. If the error at
+/// this offset is about one of them, this writes an equivalent on the same line.
+fn respell(text: &mut String, at: usize, error: &ErrorKind) -> Option<()> {
+    let (before, rest) = text.split_at_checked(at)?;
+    match error {
+        // As in `"a"# comment`.
+        ErrorKind::CommentNotSeparated if rest.starts_with('#') && !before.ends_with(' ') => {
+            text.insert(at, ' ');
+        }
+        // A block scalar's indicator is on the line below its key, and isn't indented.
+        ErrorKind::SimpleKeyExpected if rest.starts_with(['|', '>']) && before.trim_end().ends_with(':') => {
+            text.insert(at, ' ');
+        }
+        // An alias is a key, as in `*name: value`. In YAML 1.2, the colon belongs to the name.
+        ErrorKind::UnknownAnchor | ErrorKind::SimpleKeyExpected if rest.starts_with('*') => {
+            let colon = rest.split(char::is_whitespace).next()?.find(':')?;
+            text.insert(at + colon, ' ');
+        }
+        // As in `[-]`.
+        ErrorKind::PlainScalarStartsWithDashFlowIndicator if rest.starts_with('-') => {
+            text.replace_range(at..=at, "'-'");
+        }
+        // The escape `\'`. The error points at the opening quotation mark.
+        ErrorKind::UnknownQuotedScalarEscape => {
+            let mut characters = rest.char_indices().skip(1);
+            loop {
+                let (offset, character) = characters.next().filter(|(_, it)| *it != '"')?;
+                if character == '\\' && characters.next()?.1 == '\'' {
+                    text.remove(at + offset);
+                    break;
+                }
+            }
+        }
+        // Between brackets or braces, indentation has no meaning, and may consist of tabs.
+        _ => {
+            let start = before.rfind(['\n', '\r'])? + 1;
+            let width = text[start..].find(|it| it != ' ' && it != '\t')?;
+            if !text[start..start + width].contains('\t') || !ends_inside_brackets(&text[..start]) {
+                return None;
+            }
+            text.replace_range(start..start + width, &" ".repeat(width));
+        }
     }
+    Some(())
+}
 
-    let (digits, radix) = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)]
-        .into_iter()
-        .find_map(|(prefix, radix)| Some((unsigned.strip_prefix(prefix)?, radix)))
-        .unwrap_or((unsigned, 10));
-    if !digits.starts_with('+')
-        && let Ok(magnitude) = u64::from_str_radix(digits, radix).map(i128::from)
+fn ends_inside_brackets(text: &str) -> bool {
+    let error = compose(text).err().and_then(|error| error.downcast::<ScanError>().ok());
+    error.is_some_and(|error| matches!(error.kind(), ErrorKind::UnclosedFlowCollection { .. }))
+}
+
+fn compose(text: &str) -> Result<Document> {
+    let options = granit_parser::options! {
+        emit_comments: false,
+        bom_inside_document_as_content: true,
+        block_scalar_eof_without_line_feed: true,
+        flow_nesting_limit: MAX_NESTING,
+        block_nesting_limit: MAX_NESTING,
+    };
+    let mut events = Parser::new_from_str_with_options(text, options);
+
+    let mut composer = Composer::default();
+    let mut root = None;
+    while root.is_none()
+        && let Some((event, span)) = events.next().transpose()?
     {
-        return Some(if plain.starts_with('-') { -magnitude } else { magnitude });
+        root = composer.on_event(event, span, text).with_context(|| format!("line {}", span.start.line()))?;
     }
 
-    let float: f64 = plain.parse().ok()?;
-    (float.fract() == 0.0 && float.abs() < u64::MAX as f64).then_some(float as i128)
+    let settings = match root.as_ref().map(|root| (&*root.value, root.line)) {
+        Some((Value::Table(table), _)) => table.clone(),
+        Some((Value::Null, _)) | None => Table::new(),
+        Some((Value::Scalar(_) | Value::List(_), line)) => {
+            bail!("line {line} isn't a setting: write `key: value`, with an ordinary space after the colon")
+        }
+    };
+    let ignored_line = events.find_map(|event| match event {
+        Ok((Event::Scalar { .. }, span)) if !span.is_empty() => Some(span.start.line()),
+        Ok(_) => None,
+        Err(error) => Some(error.marker().line()),
+    });
+    Ok(Document { settings, ignored_line: ignored_line.map(|line| line as u64) })
+}
+
+/// Builds nodes from events.
+#[derive(Default)]
+struct Composer {
+    /// The collections that have begun, with the innermost last.
+    open: Vec<Collection>,
+    anchors: HashMap<usize, Rc<Value>>,
+}
+
+struct Collection {
+    line: u64,
+    /// The parser's number for its anchor, or 0.
+    anchor: usize,
+    /// In a mapping, keys and values alternate.
+    children: Vec<Node>,
+}
+
+impl Composer {
+    /// Returns the root, once it is complete.
+    fn on_event(&mut self, event: Event<'_>, span: Span, file: &str) -> Result<Option<Node>> {
+        let line = span.start.line() as u64;
+        let node = match event {
+            Event::Scalar { value, style, anchor_id, tag, .. } => {
+                let source = span.slice(file).unwrap_or_default();
+                // The parser reports an omitted value as `~`.
+                let text =
+                    if matches!(style, ScalarStyle::Plain { implicit: true, .. }) { "" } else { &value };
+                self.define(scalar(text, source, style, tag.as_deref())?, line, anchor_id)
+            }
+            Event::Alias { anchor_id, .. } => {
+                let value = self.anchors.get(&anchor_id).context("an alias is inside its own anchor")?;
+                Node { value: Rc::clone(value), line, has_anchor: false }
+            }
+            Event::SequenceStart { anchor_id, .. } | Event::MappingStart { anchor_id, .. } => {
+                self.open.push(Collection { line, anchor: anchor_id, children: Vec::new() });
+                return Ok(None);
+            }
+            Event::SequenceEnd { .. } => self.close(|items| Ok(Value::List(items)))?,
+            Event::MappingEnd { .. } => self.close(|children| table(&children).map(Value::Table))?,
+            _ => return Ok(None),
+        };
+
+        let Some(parent) = self.open.last_mut() else { return Ok(Some(node)) };
+        parent.children.push(node);
+        Ok(None)
+    }
+
+    fn close(&mut self, build: impl FnOnce(Vec<Node>) -> Result<Value>) -> Result<Node> {
+        let Collection { line, anchor, children } = self.open.pop().expect("the parser pairs its events");
+        let contains_anchor = children.iter().any(|child| child.has_anchor);
+
+        let mut node = self.define(build(children)?, line, anchor);
+        node.has_anchor |= contains_anchor;
+        Ok(node)
+    }
+
+    fn define(&mut self, value: Value, line: u64, anchor: usize) -> Node {
+        let node = Node { value: Rc::new(value), line, has_anchor: anchor != 0 };
+        if node.has_anchor {
+            self.anchors.insert(anchor, Rc::clone(&node.value));
+        }
+        node
+    }
+}
+
+fn scalar(text: &str, source: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value> {
+    let standard_tag = tag.and_then(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:"));
+    let is_string = match standard_tag.as_deref() {
+        Some("null" | "bool" | "int" | "float" | "merge") => false,
+        _ => tag.is_some() || !matches!(style, ScalarStyle::Plain { .. }),
+    };
+    if !is_string && ["", "~", "null", "Null", "NULL"].contains(&text) {
+        return Ok(Value::Null);
+    }
+
+    let text = if standard_tag.as_deref() == Some("binary") {
+        let bytes = BASE64_STANDARD.decode(text.replace(['\r', '\n'], "")).ok();
+        String::from_utf8_lossy(&bytes.context("a !!binary value isn't valid base64")?).into()
+    } else {
+        text.into()
+    };
+    Ok(Value::Scalar(Scalar { text, source: source.into(), is_string }))
+}
+
+/// As in etcd, a later entry overrides an earlier one, even if it comes from a merge key.
+fn table(children: &[Node]) -> Result<Table> {
+    let mut table = Table::new();
+    for [key, node] in children.as_chunks().0 {
+        if !matches!(&*key.value, Value::Scalar(key) if key.text == "<<" && !key.is_string) {
+            table.insert(key.as_flag(), node.clone());
+            continue;
+        }
+
+        // Of several merged mappings, the first takes precedence.
+        let sources = if let Value::List(items) = &*node.value { items } else { std::slice::from_ref(node) };
+        for source in sources.iter().rev() {
+            match &*source.value {
+                Value::Table(entries) => table.extend(entries.clone()),
+                Value::Null => {}
+                Value::Scalar(_) | Value::List(_) => {
+                    bail!("the merge key `<<` in line {} needs a mapping or a list of mappings", key.line)
+                }
+            }
+        }
+    }
+    Ok(table)
 }
 
 impl Node {
+    /// How it is written in the file. A table is elided, because it may contain secrets.
+    pub(super) fn source_text(&self) -> String {
+        match &*self.value {
+            Value::Null => String::new(),
+            Value::Scalar(scalar) => scalar.source.clone(),
+            Value::List(_) => format!("[{}]", self.as_flag()),
+            Value::Table(_) => "{...}".into(),
+        }
+    }
+
+    /// The integer that etcd reads from it. This follows `resolve` in go-yaml 2, which differs from
+    /// YAML 1.2. etcd then converts the file to JSON, where `8e9` becomes an integer.
+    pub(super) fn integer(&self) -> Option<i128> {
+        let Value::Scalar(Scalar { text, is_string: false, .. }) = &*self.value else { return None };
+        let plain = text.replace('_', "").to_ascii_lowercase();
+        let unsigned = plain.strip_prefix(['+', '-']).unwrap_or(&plain);
+        if text.starts_with('_') {
+            return None;
+        }
+
+        let (digits, radix) = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)]
+            .into_iter()
+            .find_map(|(prefix, radix)| Some((unsigned.strip_prefix(prefix)?, radix)))
+            .unwrap_or((unsigned, 10));
+        if !digits.starts_with('+')
+            && let Ok(magnitude) = u64::from_str_radix(digits, radix).map(i128::from)
+        {
+            return Some(if plain.starts_with('-') { -magnitude } else { magnitude });
+        }
+
+        let float: f64 = plain.parse().ok()?;
+        (float.fract() == 0.0 && float.abs() < u64::MAX as f64).then_some(float as i128)
+    }
+
+    /// The texts into which release 0.1.5 may have converted it, as a number or a boolean.
+    pub(super) fn conversions(&self) -> Vec<String> {
+        let Value::Scalar(Scalar { text, is_string: false, .. }) = &*self.value else { return Vec::new() };
+        let digits = text.replace('_', "");
+        let float = digits.parse().ok().and_then(serde_json::Number::from_f64);
+        let numbers = [self.integer(), digits.parse().ok()].into_iter().flatten().map(|it| it.to_string());
+        numbers.chain(float.map(|it| it.to_string())).chain(self.boolean().map(|it| it.to_string())).collect()
+    }
+
+    fn boolean(&self) -> Option<bool> {
+        let Value::Scalar(Scalar { text, is_string: false, .. }) = &*self.value else { return None };
+        (is_true(text) || is_plain_false(text)).then(|| is_true(text))
+    }
+
     /// The value in the syntax of the command line.
     pub(super) fn as_flag(&self) -> String {
-        match self {
-            Node::Null => String::new(),
-            Node::Scalar(serde_json::Value::String(text)) => text.clone(),
-            Node::List(items) => Vec::from_iter(items.iter().map(Node::as_flag)).join(","),
-            Node::Scalar(_) | Node::Table(_) => self.to_json().to_string(),
+        self.flag_text(FLAG_LEVELS)
+    }
+
+    fn flag_text(&self, levels: usize) -> String {
+        match &*self.value {
+            Value::Null => String::new(),
+            Value::Scalar(scalar) => scalar.text.clone(),
+            Value::List(_) | Value::Table(_) if levels == 0 => "...".into(),
+            Value::List(items) => Vec::from_iter(items.iter().map(|it| it.flag_text(levels - 1))).join(","),
+            Value::Table(table) if table.is_empty() => String::new(),
+            Value::Table(table) => {
+                let fields = table.iter().map(|(key, node)| (key, node.json_field(levels - 1)));
+                serde_json::Value::from_iter(fields).to_string()
+            }
         }
     }
 
-    fn to_json(&self) -> serde_json::Value {
-        match self {
-            Node::Null => serde_json::Value::Null,
-            Node::Scalar(value) => value.clone(),
-            Node::List(items) => items.iter().map(Node::to_json).collect(),
-            Node::Table(table) => table.iter().map(|(key, node)| (key, node.value.to_json())).collect(),
+    /// The value as a field of a flag that takes JSON.
+    fn json_field(&self, levels: usize) -> serde_json::Value {
+        if let Some(number) = self.integer().and_then(serde_json::Number::from_i128) {
+            return number.into();
         }
-    }
-}
+        if let Some(boolean) = self.boolean() {
+            return boolean.into();
+        }
 
-// A derived untagged enum would buffer its content, and so lose the spans.
-impl<'de> Deserialize<'de> for Node {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Node, D::Error> {
-        deserializer.deserialize_any(NodeVisitor)
-    }
-}
-
-struct NodeVisitor;
-
-macro_rules! visit_scalars {
-    ($($method:ident: $kind:ty),*) => {
-        $(fn $method<E: Error>(self, value: $kind) -> Result<Node, E> {
-            Ok(Node::Scalar(serde_json::to_value(value).unwrap_or_else(|_| value.to_string().into())))
-        })*
-    };
-}
-
-impl<'de> Visitor<'de> for NodeVisitor {
-    type Value = Node;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a YAML value")
-    }
-
-    visit_scalars!(visit_bool: bool, visit_str: &str, visit_f64: f64);
-    visit_scalars!(visit_i64: i64, visit_u64: u64, visit_i128: i128, visit_u128: u128);
-
-    fn visit_unit<E: Error>(self) -> Result<Node, E> {
-        Ok(Node::Null)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Node, A::Error> {
-        Vec::deserialize(SeqAccessDeserializer::new(items)).map(Node::List)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<Node, A::Error> {
-        Table::deserialize(MapAccessDeserializer::new(entries)).map(Node::Table)
+        match &*self.value {
+            Value::Null => serde_json::Value::Null,
+            Value::Scalar(_) | Value::List(_) | Value::Table(_) => self.flag_text(levels).into(),
+        }
     }
 }

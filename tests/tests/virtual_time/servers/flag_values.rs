@@ -169,6 +169,65 @@ fn numbers_in_a_file_are_read_as_by_etcd() {
 }
 
 #[test]
+fn text_in_a_file_is_never_converted() {
+    let words = "007 1.10 1e3 0x1F 1_000 +1 -0 .inf .NaN yes Off n 2024-01-01 12:30 1e999 nUll = 99999999999999999999999";
+    for text in words.split(' ') {
+        for flag in ["name", "initial-cluster-token", "data-dir"] {
+            for form in ["_", "'_'", "!!str _", "!other _"] {
+                let file = format!("{flag}: {}", form.replacen('_', text, 1));
+                assert_eq!(read_file(&file).unwrap(), given("", flag, text).unwrap(), "{file}");
+            }
+        }
+    }
+
+    let names = read_file("peer-transport-security: {allowed-cn: ['Acme, Inc.', 007]}").unwrap();
+    assert!(names.contains(r#"["Acme, Inc.", "007"]"#), "{names}");
+}
+
+#[test]
+fn a_file_may_have_any_form_that_etcd_accepts() {
+    let expected = given("", "name", "it's").unwrap();
+    let deep = format!("name: it's\nother: {}{}", "[".repeat(1_000), "]".repeat(1_000));
+    for file in [
+        "name: a\nname: it's",
+        "name: it's\nNAME: a\nName:",
+        "\u{feff}%YAML 1.1\r\n---\r\nname:\tit's\t# why\r\n...\r\n",
+        "name: it's\n---\nname: b\n---\n[",
+        "{\n\t\"name\":\"it\\u0027s\",\n}}",
+        "name: \"it\\'s\"# why",
+        "name: !!binary aXQncw==",
+        "name: |\n  it's",
+        "name:\n>-\n  it's\n",
+        "name: it's\u{85}data-dir: ~",
+        "key: &k name\n*k: it's",
+        "name: a\n<<: {name: it's}",
+        "<<: [{name: it's}, {name: a}]",
+        "defaults: &d {name: a}\n<<: *d\nname: it's",
+        "name: it's\nclient-transport-security: {name: a}",
+        "name: it's\nx-tls: {a: b}\ntls: {ca: &ca file}\nauth: {}",
+        "name: it's\n1: !!set {a, b}\n2.5: [\n\ta,\n\t-]\ntrue: [{a: [~]}]",
+        &deep,
+    ] {
+        assert_eq!(read_file(file).as_ref(), Ok(&expected), "{file:?}");
+    }
+
+    // A template is no setting, but its aliases are.
+    let shared = "tls: &tls {trusted-ca-file: ca}\npeer-transport-security:\n  <<: *tls";
+    assert_eq!(read_file(shared).unwrap(), given("", "peer-trusted-ca-file", "ca").unwrap());
+    assert!(read_file("a: &a {b: c}\npeer-tls: *a").unwrap_err().contains("let in"));
+}
+
+#[test]
+fn a_file_that_etcd_rejects_gets_an_error_with_its_line() {
+    for file in
+        ["a: 1\nb: [", "a:\n\tb: c", "a: 1\nb: *c", "a: 1\nb: &b [*b]", "a: 1\n<<: 2", "a: 1\nb: \"\\q\""]
+    {
+        let error = read_file(file).unwrap_err();
+        assert!(error.contains("line 2"), "{file:?}: {error}");
+    }
+}
+
+#[test]
 fn an_obsolete_security_key_is_accepted_only_if_it_adds_no_protection() {
     for (key, equivalent, insufficient) in [
         ("peer-client-cert-auth: yes", "trusted-ca-file: ca", "cert-file: own"),
