@@ -8,6 +8,7 @@
 //! belong to one log.
 
 mod bbolt;
+mod etcd_members;
 mod etcd_rights;
 mod etcd_snapshot;
 mod gateway_facts;
@@ -35,6 +36,8 @@ use crate::rpc::RpcError;
 use crate::scoped_cluster::ScopedCluster;
 use crate::source::{Source, describe_lag};
 use crate::waiter::Waiter;
+#[doc(hidden)]
+pub use etcd_members::etcd_members;
 #[doc(hidden)]
 pub use gateway_facts::GatewayFacts;
 pub use reader::{ReadError, Reader, Verified, verify};

@@ -2,7 +2,7 @@
 //! while etcd still serves.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::{Access, access};
@@ -18,7 +18,15 @@ use super::home::{Home, Record};
 use super::join::NO_SEEDS;
 use super::load::restored_members;
 use super::{plan, request_size};
+use crate::member_list::Entry;
 use crate::syntax::{address, socket_path};
+
+/// The record of the next start, with the members that it will have.
+struct Membership {
+    record: Record,
+    /// Says for messages where those members come from.
+    origin: String,
+}
 
 /// Logs the warnings of a start, and returns the cluster that the member would run in.
 ///
@@ -29,8 +37,12 @@ pub fn check(config: &MemberConfig) -> Result<Cluster> {
     check_directory(&config.data_dir).with_context(|| config.flags.cite("data-dir", "--data-dir"))?;
 
     let path = config.data_dir.join("member");
-    let record = expected_record(config, &path)?;
-    info!(members = record.known.list.members.len(), "checks the member {:?}", record.own().name);
+    let Membership { record, origin } = expected_membership(config, &path)?;
+    info!(members = record.known.list.members.len(), "checks the member {:?} {origin}", record.own().name);
+    check_member(config, path, record).with_context(|| format!("checked {origin}"))
+}
+
+fn check_member(config: &MemberConfig, path: PathBuf, record: Record) -> Result<Cluster> {
     check_ports(&config.flags, &record)?;
 
     let security = PeerSecurity::of(&config.flags, &record.known.list, record.number)?;
@@ -53,27 +65,59 @@ fn check_directory(path: &Path) -> Result<()> {
     refuse_native_data(path)
 }
 
-/// The record of the next start. Existing data takes precedence over `--initial-cluster`.
-fn expected_record(config: &MemberConfig, member: &Path) -> Result<Record> {
-    match RestoredMember::read(member, config.flags.wal_dir.as_deref()) {
-        Ok(Some(restored)) => return Record::of_founder(config, restored_members(config, &restored)?, 0),
+/// As in etcd, existing data takes precedence over `--initial-cluster`.
+fn expected_membership(config: &MemberConfig, member: &Path) -> Result<Membership> {
+    let from_data =
+        |record| Membership { record, origin: format!("with the members in {}", member.display()) };
+    let record_of = |restored| Record::of_founder(config, restored_members(config, &restored)?, 0);
+
+    let wal = config.flags.wal_dir.as_deref();
+    match RestoredMember::read(member, wal) {
+        Ok(Some(restored)) => return record_of(restored).map(from_data),
         Ok(None) => {}
         // That is the normal state before a migration.
         Err(why) => {
             warn!("the data must be restored from a snapshot before Synod can start: {why:#}");
-            return Record::of_flags(config);
+            let record = RestoredMember::predict(member, wal).and_then(record_of);
+            return record.map(from_data).or_else(|why| assume_several_members(config, member, &why));
         }
     }
 
     // A directory of release 0.1.1 has its record at the top.
     let saved = Record::read(member)?.or(Record::read(&config.data_dir)?);
     if let Some(record) = saved.filter(|record| record.known.cluster.is_some()) {
-        return Ok(record);
+        return Ok(from_data(record));
     }
 
     let record = Record::of_flags(config)?;
     ensure!(!config.joins || !record.is_sole_voter(), config.flags.cite("initial-cluster-state", NO_SEEDS));
-    Ok(record)
+    let origin =
+        format!("with the members in the flags, because {} has no cluster", config.data_dir.display());
+    Ok(Membership { record, origin })
+}
+
+/// etcd's cluster may have grown since its flags were written. If its members are unknown, the
+/// member must therefore be able to have peers.
+fn assume_several_members(config: &MemberConfig, member: &Path, why: &anyhow::Error) -> Result<Membership> {
+    warn!("cannot take the members from {}: {why:#}", member.display());
+    let origin = format!(
+        "with the members in the flags, and as one of several, because those in {} are unknown",
+        member.display()
+    );
+
+    let (mut list, mut number) = plan::first_members(&config.flags).context(format!("checked {origin}"))?;
+    if let [own] = &list.members[..]
+        && !config.forces_new_cluster()
+    {
+        // The peer is on the same host, so that it demands nothing that this member's URL doesn't.
+        let url = &own.peer_urls[0];
+        let peer_urls = vec![format!("{}1", url.trim_end_matches(|it: char| it.is_ascii_digit()))];
+        let peer = Entry { id: !own.id, name: format!("{}'s peer", own.name), peer_urls, ..Entry::default() };
+        let members = vec![own.clone(), peer];
+        (list, number) =
+            plan::founders(list.cluster_id, members, own.id).context(format!("checked {origin}"))?;
+    }
+    Ok(Membership { record: Record::of_founder(config, (list, number), 0)?, origin })
 }
 
 /// Fails if the member would bind one port twice.

@@ -13,6 +13,7 @@ use anyhow::{Context, Result, ensure};
 use prost::Message;
 use serde::Deserialize;
 use synod_daemon::Failure;
+use synod_operator::backup::etcd_members;
 
 use crate::member_list::Entry;
 
@@ -57,9 +58,31 @@ struct ConfChange {
 #[derive(Deserialize)]
 struct AddedMember {
     id: u64,
+    /// Absent until the member has started.
+    #[serde(default)]
     name: String,
     #[serde(rename = "peerURLs")]
     peer_urls: Vec<String>,
+}
+
+/// Parses etcd's JSON for a member.
+fn parse_member(json: &[u8]) -> Result<Entry> {
+    let AddedMember { id, name, peer_urls } = serde_json::from_slice(json)?;
+    ensure!(!peer_urls.is_empty(), "one of its members has no URL");
+    Ok(Entry { id, name, peer_urls, ..Entry::default() })
+}
+
+fn has_files(directory: &Path) -> bool {
+    match fs::read_dir(directory) {
+        Ok(mut files) => files.next().is_some(),
+        Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+    }
+}
+
+/// The directory of the WAL. `flag` is `--wal-dir`.
+fn wal_directory(member: &Path, flag: Option<&str>) -> PathBuf {
+    let usual = member.join("wal");
+    flag.map(PathBuf::from).filter(|wal| wal.exists() && !has_files(&usual)).unwrap_or(usual)
 }
 
 /// What `etcdutl snapshot restore` has made.
@@ -77,16 +100,11 @@ pub(crate) struct RestoredMember {
 impl RestoredMember {
     /// `None` if `member` has no file of etcd's. `wal` is `--wal-dir`.
     pub(crate) fn read(member: &Path, wal: Option<&str>) -> Result<Option<RestoredMember>> {
-        let has_files = |name: &str| match fs::read_dir(member.join(name)) {
-            Ok(mut files) => files.next().is_some(),
-            Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
-        };
-        if !["snap", "wal", "member"].into_iter().any(has_files) {
+        if !["snap", "wal", "member"].into_iter().any(|name| has_files(&member.join(name))) {
             return Ok(None);
         }
 
-        let wal = wal.map(PathBuf::from).filter(|wal| wal.exists() && !has_files("wal"));
-        let restored = RestoredMember::read_files(member, &wal.unwrap_or_else(|| member.join("wal")));
+        let restored = RestoredMember::read_files(member, &wal_directory(member, wal));
         restored.map(Some).map_err(|why| {
             let text = format!(
                 "{} has files of etcd's that can't be loaded: {why:#}. Nothing was changed. Take a snapshot of the running etcd with \
@@ -96,6 +114,17 @@ impl RestoredMember {
             );
             Failure::data(text).into()
         })
+    }
+
+    /// What a restore with the same members would make of a directory that etcd serves from. It has
+    /// only the ids and the members.
+    pub(super) fn predict(member: &Path, wal: Option<&str>) -> Result<RestoredMember> {
+        let Metadata { member_id, cluster_id } = read_ids(&wal_directory(member, wal)).context("its WAL")?;
+        let listed = etcd_members(&member.join("snap/db")).context("snap/db")?;
+        let members = listed.iter().map(|json| parse_member(json)).collect::<Result<Vec<_>>>()?;
+
+        ensure!(members.iter().any(|it| it.id == member_id), "snap/db doesn't list this member");
+        Ok(RestoredMember { cluster_id, member_id, members, ..RestoredMember::default() })
     }
 
     fn read_files(member: &Path, wal: &Path) -> Result<RestoredMember> {
@@ -120,16 +149,26 @@ impl RestoredMember {
 
                 // A restore writes only term 1; any later one needs an election.
                 ensure!(entry.term == 1, HAS_SERVED);
-                let AddedMember { id, name, peer_urls } =
-                    serde_json::from_slice(&ConfChange::decode(&*entry.data)?.context)?;
-                ensure!(!peer_urls.is_empty(), "a member in its WAL has no URL");
-                restored.members.push(Entry { id, name, peer_urls, ..Entry::default() });
+                restored.members.push(parse_member(&ConfChange::decode(&*entry.data)?.context)?);
             }
         }
 
         // A member that has joined a cluster begins without these entries.
         ensure!(restored.members.iter().any(|member| member.id == restored.member_id), HAS_SERVED);
         Ok(restored)
+    }
+}
+
+/// Every file of a WAL begins with the ids. etcd may delete the older ones at any moment.
+fn read_ids(wal: &Path) -> Result<Metadata> {
+    let files = fs::read_dir(wal)?.flatten().map(|file| file.path());
+    let newest = files.filter(|path| path.extension() == Some("wal".as_ref())).max();
+    let mut input = BufReader::new(File::open(newest.context("it has no file")?)?);
+    loop {
+        let record = next_record(&mut input)?.context("it has no member ID")?;
+        if record.kind == METADATA {
+            return Ok(Metadata::decode(&*record.data)?);
+        }
     }
 }
 

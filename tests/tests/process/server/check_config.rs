@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 
 use super::scene::{HOST, HTTPS, LEAF, Scene};
+use super::until;
 
 const PEERS: &str = "--name a --initial-cluster a=https://@1,b=https://@2 --peer-cert-file host.crt \
                      --peer-key-file host.key --peer-trusted-ca-file ca.crt";
@@ -52,4 +53,50 @@ fn the_check_reports_errors_and_warnings_and_changes_nothing() {
     expect("--check-config --cluster cluster.toml --data-dir new --id 1", true, "is valid");
     expect("--check-config --cluster cluster.toml --data-dir new --id 2", false, "no a2");
     assert_eq!(files(), before);
+}
+
+#[test]
+fn the_check_takes_the_members_from_the_data_of_a_running_etcd() {
+    let Some(scene) = Scene::new("check-config-members", &["etcd"]) else { return };
+    let _etcd = scene.start_etcd(HTTPS);
+
+    // Only the sole member of a cluster starts with a peer certificate that has no key.
+    let check = |more: &str| {
+        let flags = format!("{HTTPS} --initial-cluster default=http://@2 --peer-cert-file host.crt {more}");
+        scene.run("synod-server", &format!("--like-etcd --check-config {flags}"))
+    };
+    let add = "-d {\"peerURLs\":[\"http://@3\"],\"isLearner\":true} https://@1/v3/cluster/member/add";
+
+    until("the check of a sole member", || {
+        let (is_valid, output) = check("--initial-cluster gone=http://@4,other=http://@5");
+        is_valid && output.contains("with the members in /")
+    });
+    until("a second member", || scene.curl(add).0);
+    until("the check of the grown cluster", || {
+        let (is_valid, output) = check("");
+        !is_valid && output.contains("with the members in /") && output.contains("--peer-key-file")
+    });
+
+    // Unknown members count as several. Without data, the flags are right.
+    fs::create_dir_all(scene.folder.join("unreadable/member/wal")).unwrap();
+    scene.write("unreadable/member/wal/1.wal", "");
+    let (is_valid, output) = check("--data-dir unreadable");
+    assert!(!is_valid && output.contains("one of several"), "{output}");
+    assert!(check("--data-dir unreadable --peer-key-file host.key --peer-trusted-ca-file ca.crt").0);
+    assert!(check("--data-dir new").0);
+}
+
+#[test]
+fn a_directory_whose_name_was_converted_from_a_number_is_not_left_behind() {
+    let Some(scene) = Scene::new("check-config-number", &[]) else { return };
+    let check = |file: &str| {
+        scene.write("etcd.yml", file);
+        scene.run("synod-server", "--like-etcd --check-config --config-file etcd.yml")
+    };
+    assert!(check("name: 1.10").0);
+
+    fs::create_dir_all(scene.folder.join("1.1.etcd/member")).unwrap();
+    let (is_valid, output) = check("name: 1.10");
+    assert!(!is_valid && output.contains("1.1.etcd has data"), "{output}");
+    assert!(check("name: '1.10'").0 && check("name: 1.1").0);
 }
