@@ -260,6 +260,7 @@ fn overrides_of(
         let upper = !rest.contains(|letter: char| letter.is_ascii_lowercase());
         let is_key = [Settings::MEMORY_KEY, Settings::HEAL_KEY].contains(&key.as_str())
             || Settings::LOG_KEYS.contains(&key.as_str())
+            || Settings::SCRUB_KEYS.contains(&key.as_str())
             || Tuning::KEYS.iter().any(|(tuning, _, _)| *tuning == key);
         if !upper || !is_key {
             unknown.push(name.into_owned());

@@ -28,6 +28,8 @@ pub(crate) fn after(kind: RoleKind) -> String {
          of the cgroup's limit, the rlimits and the machine's, unless --set memory_bytes=N says.\n\n\
          Learners log requests that take longer than --set slow_request_ms=300, with their keys\n\
          if slow_request_keys=true. With audit_log=true, they log every write.\n\n\
+         Acceptors and learners check their files every --set scrub_interval_s=86400 seconds,\n\
+         and read at most scrub_bytes_per_s=16777216 for that.\n\n\
          SIGTERM and SIGINT stop the process cleanly. Exit codes: 0 stopped as asked, 1 failed,\n\
          2 started wrongly, 3 its data can't be used; after 2 and 3, starting it again won't help.\n\
          Log lines go to standard error; \"{READY}\" means that it is ready.\n\n\

@@ -295,8 +295,8 @@ fn apply_override(
         return Ok(());
     }
 
-    if Settings::LOG_KEYS.contains(&setting.key.as_str()) {
-        let set = settings.set_log_key(&setting.key, setting.value.trim());
+    if Settings::LOG_KEYS.iter().chain(&Settings::SCRUB_KEYS).any(|key| *key == setting.key) {
+        let set = settings.set_key(&setting.key, setting.value.trim());
         return set.map_err(|needed| refuse(format!("{} = {:?} isn't {needed}", setting.key, setting.value)));
     }
 

@@ -23,6 +23,7 @@ mod request_size;
 mod restored;
 mod self_replacement;
 mod slowness;
+mod variables;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

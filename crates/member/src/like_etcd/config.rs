@@ -51,8 +51,10 @@ impl MemberConfig {
     pub fn read(arguments: &[String], variables: &BTreeMap<String, String>) -> Result<MemberConfig> {
         let (flags, mut warnings) = Flags::read(arguments, variables.clone().into_iter())?;
         let environment = variables.iter().map(|(name, value)| (name.into(), value.into()));
-        let (mut overrides, _unknown) =
+        let (mut overrides, other_variables) =
             synod_daemon::tuning_overrides(&[], &BTreeSet::new(), environment).map_err(Failure::from)?;
+        warnings.extend(warning_of_ignored(other_variables, variables, &flags));
+
         if let Some(ms @ 1..) = flags.election_timeout.or_warn(&mut warnings) {
             let used_ms = ms.clamp(MIN_ELECTION_MS, MAX_ELECTION_MS);
             if used_ms != ms {
@@ -155,6 +157,30 @@ impl MemberConfig {
     pub(crate) fn forces_new_cluster(&self) -> bool {
         self.flags.force_new_cluster.is_on()
     }
+}
+
+/// Names the `SYNOD_` variables that have no effect, without their values: those may be secrets.
+/// `others` are the variables that aren't settings or tuning keys.
+fn warning_of_ignored(
+    mut others: Vec<String>,
+    variables: &BTreeMap<String, String>,
+    flags: &Flags,
+) -> Option<String> {
+    others.retain(|name| match name.as_str() {
+        "SYNOD_ENGINE" | "SYNOD_LOG" | "SYNOD_LOG_FORMAT" => false,
+        // A flag may switch it off. Any other value is off already, or has a warning of its own.
+        "SYNOD_INSECURE" => variables[name] == "true" && !flags.insecure.is_on(),
+        _ => true,
+    });
+
+    // The flag and etcd's spelling of the variable take precedence.
+    if flags.heal_after.is_some() && variables.contains_key("SYNOD_HEAL_AFTER") {
+        others.push("SYNOD_HEAL_AFTER".into());
+    }
+
+    (!others.is_empty()).then(|| {
+        format!("ignores these variables, because etcd mode doesn't have them or a flag overrides them: {others:?}")
+    })
 }
 
 fn choice<T: ValueEnum>(variables: &BTreeMap<String, String>, name: &str) -> Result<Option<T>> {

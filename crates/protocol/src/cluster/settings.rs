@@ -90,12 +90,16 @@ impl Settings {
     /// Another one.
     #[doc(hidden)]
     pub const HEAL_KEY: &'static str = "heal_after";
-    /// The others, which configure the slow request log and the audit log.
+    /// Those that configure the slow request log and the audit log.
     #[doc(hidden)]
     pub const LOG_KEYS: [&'static str; 3] = ["slow_request_ms", "slow_request_keys", "audit_log"];
+    /// Those that configure scrubs.
+    #[doc(hidden)]
+    pub const SCRUB_KEYS: [&'static str; 2] = ["scrub_interval_s", "scrub_bytes_per_s"];
 
-    /// Sets one of [`Settings::LOG_KEYS`]. The error says what kind of value it needs.
-    pub(super) fn set_log_key(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+    /// Sets one of [`Settings::LOG_KEYS`] or [`Settings::SCRUB_KEYS`]. The error says what kind of
+    /// value it needs.
+    pub(super) fn set_key(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
         let switch = match value {
             "true" | "1" => Ok(true),
             "false" | "0" => Ok(false),
@@ -104,6 +108,12 @@ impl Settings {
         match key {
             "audit_log" => self.audit_log = switch?,
             "slow_request_keys" => self.slow_request_keys = switch?,
+            "scrub_interval_s" => {
+                self.scrub_interval_s = value.parse().or(Err("a whole number of seconds"))?
+            }
+            "scrub_bytes_per_s" => {
+                self.scrub_bytes_per_s = value.parse().or(Err("a whole number of bytes"))?
+            }
             _ => self.slow_request_ms = value.parse().or(Err("a whole number of milliseconds"))?,
         }
         Ok(())
@@ -164,7 +174,7 @@ impl Settings {
 
         if let value @ ..MIN_SCRUB_BYTES_PER_S = self.scrub_bytes_per_s {
             let needed = format!("{MIN_SCRUB_BYTES_PER_S} or more, in bytes");
-            return Err(ClusterError::Number { key: "[settings] scrub_bytes_per_s".into(), value, needed });
+            return Err(ClusterError::Number { key: "scrub_bytes_per_s".into(), value, needed });
         }
 
         let (min, max) = (ClusterVersion::V1, ClusterVersion::NEWEST);
