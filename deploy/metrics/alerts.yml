@@ -61,7 +61,7 @@ groups:
           or (synod_scrub_corrupt_files_total > 0 unless synod_scrub_corrupt_files_total offset 1d)
         labels: { severity: ticket }
         annotations:
-          summary: "A scrub of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} has found a corrupt or unreadable file: check the disk"
+          summary: "{{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} has found a corrupt or unreadable file: check the disk"
       - alert: SynodMemoryShort
         expr: synod_learner_move_blocked == 1
         labels: { severity: ticket }

@@ -39,7 +39,7 @@ tests:
         alertname: SynodScrubFailed
         exp_alerts:
           - exp_labels: { severity: ticket, job: synod, instance: a1 }
-            exp_annotations: { summary: "A scrub of a1 has found a corrupt or unreadable file: check the disk" }
+            exp_annotations: { summary: "a1 has found a corrupt or unreadable file: check the disk" }
       - eval_time: 5m
         alertname: SynodCorruption
         exp_alerts:

@@ -14,7 +14,7 @@ mod repair;
 pub(crate) mod replay;
 mod upkeep;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use synod_journal::io_errors::{ClassifiedError, ErrorClass};
@@ -113,6 +113,8 @@ pub struct VoteLog<D: Disk> {
     batches_since_retry: u32,
     /// The corruption that is being repaired.
     repair: Option<Repair>,
+    /// The segments that reads have found corrupt, until the daemon takes them for its report.
+    unreported_segments: BTreeSet<u64>,
 }
 
 impl<D: Disk> VoteLog<D> {
@@ -154,6 +156,7 @@ impl<D: Disk> VoteLog<D> {
             full: false,
             batches_since_retry: 0,
             repair: None,
+            unreported_segments: BTreeSet::new(),
         };
         vote_log.release();
         vote_log.growth_bytes = vote_log.journal.growth_bytes();

@@ -238,6 +238,15 @@ fn restrict_permissions(directory: &Path) {
     }
 }
 
+/// The names of the daemon's own files in `directory` whose contents are corrupt.
+pub(crate) fn corrupt_small_files(directory: &Path) -> impl Iterator<Item = String> {
+    let check = |name: &str, is_intact: fn(&[u8]) -> bool| {
+        fs::read(directory.join(name)).is_ok_and(|bytes| !is_intact(&bytes)).then(|| name.to_string())
+    };
+    let version = check(cluster_version::CLUSTER_VERSION_FILE, cluster_version::is_intact);
+    version.into_iter().chain(check(placement::FILE, placement::is_intact))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

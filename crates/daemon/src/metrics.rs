@@ -366,7 +366,7 @@ impl Page {
             );
             self.counter(
                 "scrub_corrupt_files_total",
-                "Corrupt files that its scrubs have found",
+                "Corrupt files that its scrubs or other reads have found",
                 scrub.found_total,
             );
             self.gauge(

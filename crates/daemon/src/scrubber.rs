@@ -1,4 +1,5 @@
-//! Schedules the scrubs of a data directory, and keeps their results (I12).
+//! Schedules the scrubs of a data directory, and keeps their results (I12). Corruption that any
+//! other reader finds is recorded here too, so that operators see all of it in one place.
 //!
 //! The role's storage lists its files, and a thread reads them while the role keeps writing. A file
 //! may be removed or recycled meanwhile, so the storage decides whether a finding counts.
@@ -38,6 +39,15 @@ struct Results {
 }
 
 impl ScrubHistory {
+    /// Counts a corrupt file, once between two scrubs.
+    pub(crate) fn record_corruption(&self, file: String) {
+        let mut results = self.lock();
+        if !results.corrupt.contains(&file) {
+            results.corrupt.push(file);
+            results.found_total += 1;
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Results> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -83,12 +93,19 @@ impl Scrubber {
         role: &mut R,
         storage: &mut D,
     ) -> Result<bool, D::Error> {
+        for file in storage.take_corrupt_files(role) {
+            self.history.record_corruption(file);
+        }
+        if storage.take_scrub_request(role) {
+            self.request();
+        }
+
         while let Some(finding) = self.pass.as_ref().and_then(Pass::next_finding) {
             match finding {
                 Finding::Corrupt(file, why) => {
                     if storage.on_corrupt_file(role, &file)? {
                         error!(file, %why, "a scrub has found a corrupt file; check the disk, and see `synod status` for the repair");
-                        self.record_corruption(file);
+                        self.history.record_corruption(file);
                     }
                 }
                 Finding::Unchecked(file, error) => {
@@ -108,12 +125,8 @@ impl Scrubber {
         Ok(true)
     }
 
-    fn record_corruption(&self, file: String) {
-        let mut results = self.history.lock();
-        if !results.corrupt.contains(&file) {
-            results.corrupt.push(file);
-            results.found_total += 1;
-        }
+    pub(crate) fn history(&self) -> &ScrubHistory {
+        &self.history
     }
 
     fn finish(&mut self, now: Duration, files: u64, bytes: u64) {
@@ -139,9 +152,17 @@ impl Scrubber {
 
     pub(crate) fn report(&self, unrepaired: Vec<String>) -> ScrubReport {
         let results = self.history.lock();
+
+        // A finding mustn't stay hidden until the next scrub ends, which may be a day later.
+        let mut last = results.last.clone();
+        if let Some(ScrubResult { corrupt, .. }) = &mut last {
+            corrupt.retain(|file| !results.corrupt.contains(file));
+            corrupt.extend_from_slice(&results.corrupt);
+        }
+
         ScrubReport {
             running: self.pass.as_ref().map(Pass::progress),
-            last: results.last.clone(),
+            last,
             found_total: results.found_total,
             unrepaired,
         }

@@ -23,8 +23,8 @@ use synod_protocol::{Cluster, ClusterVersion, Halt, HaltCause, NodeId};
 use tracing::{error, info, warn};
 
 use crate::config::{Arguments, ExtraArguments, Loaded, LogFormat, RoleKind};
-use crate::data_dir::DataDir;
 use crate::data_dir::open::open_data_dir;
+use crate::data_dir::{DataDir, corrupt_small_files};
 use crate::event_loop::EventLoop;
 use crate::failure::Failure;
 use crate::help;
@@ -210,6 +210,7 @@ impl Setup {
         path: &Path,
         read: impl FnMut(Directory) -> Result<T, E>,
     ) -> Result<(Setup, T), Halt> {
+        corrupt_small_files(path).for_each(|file| self.report_corruption(file));
         let opened = open_data_dir(self.node, self.version, self.lifeline, path, read);
         let (data, version, recovered) = opened.map_err(|error| match (self.node, error.meaning) {
             (NodeId::Acceptor(_), ErrorClass::Damaged) => HaltCause::Damaged.because(error.text),
@@ -220,6 +221,12 @@ impl Setup {
         // the directory has a cluster (`EventLoop::resume_cluster_version`).
         let setup = self.at_cluster_version(version.min(Some(ClusterVersion::V2)));
         Ok((Setup { data: Some(data), recorded_version: version, ..setup }, recovered))
+    }
+
+    /// Has the status and the metrics report a file that the start has found corrupt.
+    #[doc(hidden)]
+    pub fn report_corruption(&self, file: String) {
+        self.scrubs.record_corruption(file);
     }
 
     /// Registers the data directory: that of the file `lock`, which this process has locked. Other

@@ -22,7 +22,7 @@ mod retention;
 mod scrub;
 mod writer;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::io;
 use std::ops::Range;
@@ -134,6 +134,8 @@ struct FileSet {
     written_to: EntryOffset,
     /// The segments that the running scrub checks, except those whose number a backfill has reused.
     scrubbed: Vec<u64>,
+    /// The paths of the files that reads have found corrupt, until they are taken for a report.
+    unreported: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -327,6 +329,12 @@ impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
         (self.wake_writer)();
         true
     }
+
+    /// The files that reads have found corrupt since the last call. They are out of use already.
+    #[doc(hidden)]
+    pub fn take_corrupt_files(&self) -> Vec<String> {
+        std::mem::take(&mut lock(&self.file_set).unreported).into_iter().collect()
+    }
 }
 
 impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
@@ -417,6 +425,8 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
             Ok(Some(page)) => Ok(page),
             Ok(None) => {
                 if file_set.drop_files(number) {
+                    file_set.unreported.insert(scrub::target_name(number));
+                    file_set.is_full = false;
                     warn!(
                         file = segment_name(number),
                         "a file of the history is damaged: forgets the revisions up to its end; no key is lost"
@@ -457,6 +467,15 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
 
     fn read_index(&self, number: u64, part: Range<usize>) -> Option<Bytes> {
         self.index_files.read(self.disk.clone(), number, part)
+    }
+
+    fn on_corrupt_index(&self, number: u64) {
+        let file = format!("{HISTORY_DIR}/{}", index_files::file_name(number));
+        warn!(
+            file,
+            "a file of the history's index is corrupt, and is rebuilt; nothing is lost; check the disk"
+        );
+        lock(&self.file_set).unreported.insert(file);
     }
 
     fn is_index_backlogged(&self) -> bool {

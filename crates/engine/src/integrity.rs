@@ -1,11 +1,15 @@
 //! What a scrub needs from an engine: the files of its last checkpoint, and a record of those that
 //! are corrupt (I12). The checkpoint writer updates both from its own thread.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read};
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use synod_protocol::scrub::ScrubTarget;
 use xxhash_rust::xxh3::Xxh3;
+
+use crate::data_dir::{self, QUARANTINE_PREFIX, checkpoint_number};
 
 /// How a corrupt file is repaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +30,14 @@ pub trait Integrity: Send {
 
     /// The name and remedy of the worst corrupt file, until its replacement is durable.
     fn corruption(&self) -> Option<(String, Remedy)>;
+}
+
+/// The former names of the checkpoint files that are in quarantine in `directory`.
+pub fn quarantined_checkpoints(directory: &Path) -> BTreeSet<String> {
+    // If the directory can't be listed, opening it fails too.
+    let names = data_dir::names(directory).unwrap_or_default();
+    let former = names.iter().filter_map(|name| name.strip_prefix(QUARANTINE_PREFIX));
+    former.filter(|name| checkpoint_number(name).is_some()).map(String::from).collect()
 }
 
 /// The result of a verifier whose check has this outcome.

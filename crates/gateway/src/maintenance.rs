@@ -146,13 +146,10 @@ impl CallContext {
         let slot = self.refresh_status(Audience::Users).await?.slot;
 
         let cluster = self.membership.poller().with_members(self.membership.cluster());
-        let full = synod_operator::defragment(&cluster, slot).await;
+        let result = synod_operator::defragment(&cluster, slot).await;
         self.membership.poller().refresh().await;
-        if let Some(learner) = full.first() {
-            return Err(EtcdError::Other(Status::failed_precondition(format!(
-                "no space to defragment: learner {learner} needs room for a copy of its live data and a reserve, up to 2.5 times that data; nothing is lost; free space in its data directory; its host has logged how much"
-            ))));
-        }
+        // With this code, etcd's clients show the reason instead of retrying until their deadline.
+        result.map_err(|error| EtcdError::Other(Status::failed_precondition(error.to_string())))?;
 
         // As in etcd, the response has no header.
         Ok(DefragmentResponse::default())

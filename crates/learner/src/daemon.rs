@@ -15,12 +15,14 @@ mod scrub;
 mod tests;
 mod upkeep;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use synod_console::memory::{MemoryGauge, Usage};
 use synod_daemon::{Failure, Service, Setup};
 use synod_engine::checkpoint_files::{CheckpointError, CheckpointFiles, RecoveredState};
 use synod_engine::conversion::{self, Contents, InMemory};
+use synod_engine::integrity::quarantined_checkpoints;
 use synod_engine::{CheckpointWriter, checkpoint_files, lsm};
 use synod_journal::io_errors::ClassifiedError;
 use synod_journal::{Directory, Disk};
@@ -50,7 +52,17 @@ enum Loaded {
 }
 
 /// The learner whose state lies in `data_dir`.
-pub fn open(setup: Setup, data_dir: &Path, mut engine: Engine) -> Result<Service, Failure> {
+pub fn open(setup: Setup, data_dir: &Path, engine: Engine) -> Result<Service, Failure> {
+    open_engine(setup, data_dir, engine, &quarantined_checkpoints(data_dir))
+}
+
+/// `known` are the quarantined checkpoints that aren't to be reported as corrupt again.
+fn open_engine(
+    setup: Setup,
+    data_dir: &Path,
+    mut engine: Engine,
+    known: &BTreeSet<String>,
+) -> Result<Service, Failure> {
     // S10: each start is a new incarnation, so that a reply to an earlier one's quorum read is
     // never counted.
     let config = Config::new(LearnerId(setup.id), synod_daemon::random_u64(), &setup.cluster);
@@ -62,9 +74,14 @@ pub fn open(setup: Setup, data_dir: &Path, mut engine: Engine) -> Result<Service
     let (setup, loaded) = unopened
         .clone()
         .open_data(data_dir, |directory| load(directory, &config, &mut engine, gauge.usage()))?;
+
+    // A recovery or a conversion sets aside a corrupt checkpoint, and those that build on it.
+    let quarantined = quarantined_checkpoints(data_dir);
+    let set_aside = quarantined.difference(known).next().cloned();
+
     let ((writer, recovered), seed) = match loaded {
         Loaded::Memory(opened, seed) => (*opened, seed),
-        Loaded::Disk(opened) => return on_disk(setup, data_dir, config, *opened, gauge),
+        Loaded::Disk(opened) => return on_disk(setup, data_dir, config, *opened, gauge, set_aside),
     };
 
     for aside in &recovered.set_aside {
@@ -80,7 +97,8 @@ pub fn open(setup: Setup, data_dir: &Path, mut engine: Engine) -> Result<Service
     let convert = deferred_conversion(unopened.clone(), data_dir.into(), config.clone());
     let directory = writer.disk().share();
     let mut learner = Learner::recovered(config, recovered.machine, recovered.cluster);
-    let files = StateFiles::new(data_dir, writer.integrity(), &mut learner);
+    let files = StateFiles::new(data_dir, writer.integrity(), &mut learner)
+        .after_quarantine(set_aside, &setup, &learner);
     let new_storage = move |_: &MemoryStorage| Ok(Some(MemoryStorage::seeded(seed)));
     let checkpoints = start_threads(&setup, data_dir, &mut learner, writer, new_storage)?;
     let is_history_closed = checkpoints.history().closed_check();
@@ -90,7 +108,7 @@ pub fn open(setup: Setup, data_dir: &Path, mut engine: Engine) -> Result<Service
     Ok(setup.service(learner, upkeep).reopened_by(
         move || !directory.is_shared() && is_history_closed(),
         convert,
-        move || open(unopened, &data_dir, Engine::Disk),
+        move || open_engine(unopened, &data_dir, Engine::Disk, &quarantined),
     ))
 }
 
@@ -140,13 +158,14 @@ fn load(
     Ok(Loaded::Disk(Box::new(lsm::open_stores(directory, config.id, config.limits, options)?)))
 }
 
-/// The learner over an opened store.
+/// The learner over an opened store. `set_aside` is a checkpoint that its conversion found corrupt.
 fn on_disk(
     setup: Setup,
     data_dir: &Path,
     config: Config,
     mut opened: lsm::OpenedDataDir,
     gauge: MemoryGauge,
+    mut set_aside: Option<String>,
 ) -> Result<Service, Failure> {
     if !synod_daemon::host::is_virtual() {
         opened.stores.merge_in_background();
@@ -157,6 +176,7 @@ fn on_disk(
             why,
             "set an unusable store aside; the state is fetched from a peer"
         );
+        set_aside = renamed.file_name().map(|name| name.display().to_string());
     }
 
     let limit_bytes = gauge.usage().limit_bytes;
@@ -169,7 +189,8 @@ fn on_disk(
     }
 
     let mut learner = Learner::recovered(Config { engine: "disk", ..config }, opened.machine, opened.cluster);
-    let files = StateFiles::new(data_dir, opened.stores.integrity(), &mut learner);
+    let files = StateFiles::new(data_dir, opened.stores.integrity(), &mut learner)
+        .after_quarantine(set_aside, &setup, &learner);
     let new_storage = move |state: &_| opened.folders.create_empty(state);
     let checkpoints = start_threads(&setup, data_dir, &mut learner, opened.stores, new_storage)?;
     Ok(setup.service(learner, Upkeep::new(checkpoints, files, gauge, None)))
@@ -195,6 +216,7 @@ fn start_threads<S: Storage>(
     let history = HistoryThread::open(data_dir, learner, retention, memory_bytes).map_err(Failure::fatal)?;
     let divergence = DivergenceFile::open(data_dir, learner).map_err(Failure::fatal)?;
     let restart = RestartFiles::open(data_dir, learner);
+    restart.report_corruption(setup);
     CheckpointThread::start(writer, history, divergence, restart, new_storage).map_err(Failure::fatal)
 }
 

@@ -123,7 +123,7 @@ pub enum BackUpError {
 /// Finds the current members of the client's cluster, and moves the client to the learner from
 /// which a backup would come. A client alone finds them only through a proposer or a learner.
 pub async fn attach(client: &Client) -> Located {
-    let mut source = Source::new(&ScopedCluster::of(client.cluster()), None).with_observers();
+    let mut source = Source::new(&ScopedCluster::of(client.cluster()), None).for_backup();
     source.attach(client, Slot::FIRST).await;
     Located(source)
 }
@@ -186,7 +186,7 @@ enum Attempt {
 
 impl<R: FnMut(&str)> Download<R> {
     pub(crate) fn new(source: Source, min_slot: Slot, report: R) -> Download<R> {
-        let source = source.with_observers();
+        let source = source.for_backup();
         let waiter = Waiter::new();
         Download { source, waiter, min_slot, has_contact: false, report }
     }
@@ -201,6 +201,7 @@ impl<R: FnMut(&str)> Download<R> {
             self.find_newest().await?;
         }
 
+        let mut last_reason = String::new();
         for _ in 0..MAX_ATTEMPTS {
             let attempt;
             (target, attempt) = self.transfer(target, interval).await?;
@@ -215,10 +216,11 @@ impl<R: FnMut(&str)> Download<R> {
                     target.restart()?;
                     (self.report)("restarts the transfer with a new snapshot");
                     self.source.avoid(learner);
+                    last_reason = reason;
                 }
             }
         }
-        Err(BackUpError::NoLearner("their snapshots can't be used".into()))
+        Err(BackUpError::NoLearner(format!("their snapshots can't be used: {last_reason}")))
     }
 
     /// Demands the newest state that any learner has.
@@ -263,6 +265,9 @@ impl<R: FnMut(&str)> Download<R> {
             };
             let chunk = match self.source.fetch(&mut transfer, self.min_slot, accept).await {
                 Ok(chunk) => chunk,
+                Err(replies) if self.is_unreadable(&replies) => {
+                    return Err(BackUpError::NoLearner(self.describe(&replies)));
+                }
                 Err(replies) => match sender.filter(|sender| self.is_lost(*sender, &replies, &target)) {
                     Some(sender) => return Ok((target, Attempt::Lost(sender, self.describe(&replies)))),
                     None => {
@@ -310,6 +315,14 @@ impl<R: FnMut(&str)> Download<R> {
         written.map_err(|error| BackUpError::Stream(io::Error::other(error)))?
     }
 
+    /// Whether a record can't be read, and no other learner has answered. Waiting won't help then.
+    fn is_unreadable(&self, replies: &Rejected<SnapshotTransfer>) -> bool {
+        let may_serve = |(learner, reply): (&LearnerId, &Result<_, _>)| {
+            reply.is_ok() || self.source.has_deferred(*learner)
+        };
+        replies.keys().any(|learner| self.source.is_unreadable(*learner)) && !replies.iter().any(may_serve)
+    }
+
     /// Whether to stop waiting for the rest of the snapshot that `sender` has begun. A stream can't
     /// start anew, so it waits for as long as there is hope.
     fn is_lost(&self, sender: LearnerId, replies: &Rejected<SnapshotTransfer>, target: &Target) -> bool {
@@ -317,6 +330,7 @@ impl<R: FnMut(&str)> Download<R> {
             |reply: &ChunkReply| matches!(reply, ChunkReply::NoSnapshot(slot) if *slot >= self.min_slot);
         match replies.get(&sender) {
             None | Some(Ok(_)) => true,
+            Some(Err(_)) if self.source.is_unreadable(sender) => true,
             Some(Err(RpcError::Link(LinkError::Io(error))))
                 if error.kind() == io::ErrorKind::ConnectionRefused =>
             {

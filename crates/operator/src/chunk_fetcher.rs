@@ -11,7 +11,7 @@ use std::io;
 use std::time::Duration;
 
 use synod_link::LinkError;
-use synod_protocol::{ClusterId, LearnerId};
+use synod_protocol::{ClusterId, LearnerId, StallReport};
 
 use crate::rpc::RpcError;
 use crate::scoped_cluster::ScopedCluster;
@@ -41,8 +41,8 @@ pub(crate) struct ChunkFetcher {
     pipelines: BTreeMap<LearnerId, Pipeline>,
     /// How many connections it has opened.
     connections: u64,
-    /// Why learners have put the last request off.
-    notices: BTreeMap<LearnerId, String>,
+    /// Why learners have put the last request off, or failed it.
+    notices: BTreeMap<LearnerId, StallReport>,
 }
 
 impl ChunkFetcher {
@@ -73,9 +73,9 @@ impl ChunkFetcher {
         self.connections
     }
 
-    /// Why `learner` has put the last request off, if it has said so.
-    pub(crate) fn notice(&self, learner: LearnerId) -> Option<&str> {
-        self.notices.get(&learner).map(String::as_str)
+    /// Why `learner` has put the last request off or failed it, if it has said so.
+    pub(crate) fn notice(&self, learner: LearnerId) -> Option<&StallReport> {
+        self.notices.get(&learner)
     }
 
     /// Fetches one chunk from the current learner. Cancel-safe: a connection is reused only while
@@ -96,7 +96,7 @@ impl ChunkFetcher {
             }
         };
         let chunk = request.send(&mut pipeline).await;
-        self.notices.extend(pipeline.notice().map(|notice| (learner, notice.into())));
+        self.notices.extend(pipeline.notice().map(|notice| (learner, notice.clone())));
         if chunk.is_ok() || pipeline.awaits_late_reply() {
             self.pipelines.insert(learner, pipeline);
         }

@@ -15,40 +15,86 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a learner may take to reply, or to reach the slot.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Waits until the space of what was replaced up to `slot` is free, and returns the learners that
-/// lack the room for that. It passes over those that are down, behind, or of an earlier release.
-/// If it is cancelled, those that were asked go on.
-pub async fn defragment(cluster: &ScopedCluster, slot: Slot) -> Vec<LearnerId> {
+/// Why a defragmentation is incomplete.
+#[derive(Debug, thiserror::Error)]
+pub enum DefragmentError {
+    /// This learner lacks the space for it.
+    #[error(
+        "no space to defragment: learner {0} needs room for a copy of its live data and a reserve, up to 2.5 times that data; nothing is lost; free space in its data directory; its host has logged how much"
+    )]
+    NoRoom(LearnerId),
+    /// This learner has a corrupt file, which a merge might read.
+    #[error("learner {0} was not defragmented: {1}")]
+    Corrupt(LearnerId, String),
+    /// This learner has no state that it may save.
+    #[error(
+        "learner {0} was not defragmented, because it lags or its state is in doubt; ask again once `synod status` shows that it serves"
+    )]
+    Behind(LearnerId),
+    /// This learner was lost during the work.
+    #[error("learner {0} stopped answering before it was defragmented ({1}); see its log, and ask again")]
+    Interrupted(LearnerId, RpcError),
+    /// All learners are down.
+    #[error("nothing was defragmented, because no learner answers; see `synod status`")]
+    NoLearner,
+}
+
+/// Waits until the space of what was replaced up to `slot` is free. It passes over learners that
+/// are down or of an earlier release, and fails if any other doesn't finish. If it is cancelled,
+/// those that were asked go on.
+pub async fn defragment(cluster: &ScopedCluster, slot: Slot) -> Result<(), DefragmentError> {
     let learners: Vec<LearnerId> = cluster.learners.keys().copied().collect();
     let replies = cluster.poller(learners, TIMEOUT).once(|connection| follow(connection, slot)).await;
 
-    let mut full = Vec::new();
+    let mut has_succeeded = false;
     for (learner, reply) in replies {
         match reply {
-            Ok(Defragmentation::Done) => {}
-            Ok(Defragmentation::NoRoom) => full.push(learner),
-            Ok(Defragmentation::Behind | Defragmentation::Running) | Err(_) => {
-                warn!("{learner} is down or behind, and may not be defragmented; ask again once it serves");
+            Ok(Outcome::Done) => has_succeeded = true,
+            Ok(Outcome::NoRoom) => return Err(DefragmentError::NoRoom(learner)),
+            Ok(Outcome::Corrupt(what)) => return Err(DefragmentError::Corrupt(learner, what)),
+            Ok(Outcome::Behind) => return Err(DefragmentError::Behind(learner)),
+            Ok(Outcome::Interrupted(error)) => return Err(DefragmentError::Interrupted(learner, error)),
+            Err(error) => {
+                warn!(%error, "{learner} is down, and may not be defragmented; ask again once it serves")
             }
         }
     }
-    full
+    if has_succeeded { Ok(()) } else { Err(DefragmentError::NoLearner) }
 }
 
-async fn follow(mut connection: Connection, slot: Slot) -> Result<Defragmentation, RpcError> {
+/// How the work of a learner that has answered has ended.
+enum Outcome {
+    Done,
+    NoRoom,
+    Corrupt(String),
+    Behind,
+    Interrupted(RpcError),
+}
+
+async fn follow(mut connection: Connection, slot: Slot) -> Result<Outcome, RpcError> {
     if connection.protocol() < DEFRAGMENT_PROTOCOL {
-        return Ok(Defragmentation::Done);
+        return Ok(Outcome::Done);
     }
 
     let began = Instant::now();
     let mut attempt = Attempt::default();
     loop {
         let extract = |reply| if let Control::Defragmentation(state) = reply { Some(state) } else { None };
-        let state = connection.control(&Control::Defragment(slot), extract).await?;
-        if let Some(result) = attempt.on_reply(state, began.elapsed()) {
-            return Ok(result);
+        let state = match connection.control(&Control::Defragment(slot), extract).await {
+            Err(error) if attempt.has_begun => return Ok(Outcome::Interrupted(error)),
+            reply => reply?,
+        };
+
+        match attempt.on_reply(state, began.elapsed()) {
+            None => sleep(POLL_INTERVAL).await,
+            Some(Defragmentation::Done) => return Ok(Outcome::Done),
+            Some(Defragmentation::NoRoom) => return Ok(Outcome::NoRoom),
+            Some(Defragmentation::Behind | Defragmentation::Running) => {
+                // The reply has no room for a reason.
+                let corruption = connection.corruption().await.ok().flatten();
+                return Ok(corruption.map_or(Outcome::Behind, Outcome::Corrupt));
+            }
         }
-        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -50,7 +50,7 @@ mod waiter;
 
 pub use compat::*;
 #[doc(hidden)]
-pub use defragment::defragment;
+pub use defragment::{DefragmentError, defragment};
 pub use divergence::{Divergence, DivergenceError, divergence, trust};
 pub use handover::{MoveError, current_leader, move_leader};
 pub use placement::{PlaceError, SiteTolerance, edit_placement, place, placement};

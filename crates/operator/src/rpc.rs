@@ -240,6 +240,11 @@ impl Connection {
         self.control(&Control::AskHealth, extract).await.map(Some)
     }
 
+    /// Describes a corruption in the process's files that isn't repaired yet, if there is one.
+    pub(crate) async fn corruption(&mut self) -> Result<Option<String>, RpcError> {
+        Ok(self.health().await?.and_then(|health| health.scrub?.unrepaired.into_iter().next()))
+    }
+
     /// Tells the process of further addresses of members, and waits until it has them.
     #[doc(hidden)]
     pub async fn expect_at(&mut self, places: &[(NodeId, String)]) -> Result<(), RpcError> {

@@ -12,13 +12,13 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_client::Client;
 use synod_protocol::message::{LearnerStatus, Status};
-use synod_protocol::{ClusterId, Freshness, LearnerId, NodeId, Slot};
+use synod_protocol::{ClusterId, Freshness, LearnerId, NodeId, Slot, StallReport};
 use tokio::time::Instant;
 
 use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest, Rejected};
 use crate::membership;
 use crate::progress::{CatchUp, Progress};
-use crate::rpc::STATUS_TIMEOUT;
+use crate::rpc::{Connection, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
 
 /// Timeout for connecting, and then for the next bytes of a chunk.
@@ -33,6 +33,8 @@ struct Rank {
     /// How far it has applied the slots that the transfer needs, unless it suspects divergence.
     reached: Reverse<Option<Slot>>,
     is_avoided: bool,
+    /// A corrupt learner may fail halfway, and a backup into a stream can't start again.
+    is_corrupt: bool,
     /// All are asked at once, so the nearest answers first.
     answered_at: Option<Instant>,
 }
@@ -44,6 +46,8 @@ pub(crate) struct Source {
     cluster: ScopedCluster,
     found_id: Option<ClusterId>,
     has_observers: bool,
+    /// Whether it asks the learners about corruption, and tries the intact ones first.
+    prefers_intact: bool,
     /// Each learner's status, if it has answered.
     statuses: BTreeMap<LearnerId, Option<LearnerStatus>>,
     /// A learner that is tried after the others.
@@ -62,6 +66,7 @@ impl Source {
             cluster: file.affiliated(),
             found_id: None,
             has_observers: false,
+            prefers_intact: false,
             statuses: BTreeMap::new(),
             avoided: None,
             is_outdated: true,
@@ -73,6 +78,11 @@ impl Source {
     /// Uses the file's observers too.
     pub(crate) fn with_observers(self) -> Source {
         Source { has_observers: true, ..self }
+    }
+
+    /// For a backup: uses observers too, and prefers learners whose files are intact.
+    pub(crate) fn for_backup(self) -> Source {
+        Source { prefers_intact: true, ..self.with_observers() }
     }
 
     /// Takes over members that were discovered elsewhere, if they are newer. A source looks for
@@ -95,22 +105,29 @@ impl Source {
         let observers = self.cluster.observers.keys().filter(|_| self.has_observers);
         let learners: Vec<LearnerId> = self.cluster.learners.keys().chain(observers).copied().collect();
         let poller = self.cluster.poller(learners, STATUS_TIMEOUT);
-        let replies = poller
-            .once(|mut connection| async move { Ok((connection.status().await?, Instant::now())) })
-            .await;
+        let prefers_intact = self.prefers_intact;
+        let ask = |mut connection: Connection| async move {
+            let status = connection.status().await?;
+            let answered_at = Instant::now();
+            let is_corrupt = prefers_intact && matches!(connection.corruption().await, Ok(Some(_)));
+            Ok((status, answered_at, is_corrupt))
+        };
+        let replies = poller.once(ask).await;
 
         let mut ranked = Vec::new();
         self.statuses.clear();
         for (learner, reply) in replies {
+            let is_corrupt = matches!(reply, Ok((_, _, true)));
             let (status, answered_at) = match reply {
-                Ok((Status::Learner(status), at)) => (Some(status), Some(at)),
-                Ok((Status::Acceptor(_) | Status::Proposer(_), _)) | Err(_) => (None, None),
+                Ok((Status::Learner(status), at, _)) => (Some(status), Some(at)),
+                Ok((Status::Acceptor(_) | Status::Proposer(_), ..)) | Err(_) => (None, None),
             };
             let reached = status.as_ref().filter(|it| !it.in_doubt).map(|it| it.applied.min(min_slot));
             let rank = Rank {
                 is_silent: status.is_none(),
                 reached: Reverse(reached),
                 is_avoided: self.avoided == Some(learner),
+                is_corrupt,
                 answered_at,
             };
             ranked.push((rank, learner));
@@ -233,16 +250,23 @@ impl Source {
 
     /// Whether `learner` has said that it will serve the last request later.
     pub(crate) fn has_deferred(&self, learner: LearnerId) -> bool {
-        self.fetcher.notice(learner).is_some()
+        self.fetcher.notice(learner).is_some() && !self.is_unreadable(learner)
+    }
+
+    /// Whether `learner` has failed the last request, because it can't read a record.
+    pub(crate) fn is_unreadable(&self, learner: LearnerId) -> bool {
+        self.fetcher.notice(learner).is_some_and(|notice| notice.name == StallReport::UNREADABLE)
     }
 
     /// Why `learner` can't serve requests, as far as its status or its notice shows.
     pub(crate) fn obstacle(&self, learner: LearnerId) -> Option<&str> {
-        self.fetcher.notice(learner).or(match self.statuses.get(&learner) {
-            Some(Some(status)) if status.in_doubt => Some("its state is in doubt"),
-            Some(Some(status)) if status.transfer.is_some() => Some("it is fetching a peer's snapshot"),
-            Some(_) | None => None,
-        })
+        self.fetcher.notice(learner).map(|notice| notice.reason.as_str()).or(
+            match self.statuses.get(&learner) {
+                Some(Some(status)) if status.in_doubt => Some("its state is in doubt"),
+                Some(Some(status)) if status.transfer.is_some() => Some("it is fetching a peer's snapshot"),
+                Some(_) | None => None,
+            },
+        )
     }
 }
 

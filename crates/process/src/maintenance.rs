@@ -71,6 +71,18 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
         Ok(false)
     }
 
+    /// The files that other reads have found corrupt since the last call. Their repair has begun.
+    #[doc(hidden)]
+    fn take_corrupt_files(&mut self, _role: &mut R) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Whether a read has failed since the last call, and only a scrub can tell in which file.
+    #[doc(hidden)]
+    fn take_scrub_request(&mut self, _role: &mut R) -> bool {
+        false
+    }
+
     /// Describes each known corruption that isn't repaired yet, with its consequence and remedy.
     #[doc(hidden)]
     fn unrepaired(&self, _role: &R) -> Vec<String> {

@@ -400,6 +400,10 @@ pub struct StallReport {
 }
 
 impl StallReport {
+    /// The name of the report that replaces a chunk of a snapshot, if a record can't be read.
+    #[doc(hidden)]
+    pub const UNREADABLE: &'static str = "unreadable";
+
     /// The report of the stall with this name and reason.
     pub fn new(name: impl Into<String>, reason: impl Into<String>) -> StallReport {
         StallReport { name: name.into(), reason: reason.into() }

@@ -32,7 +32,7 @@ pub struct ScrubReport {
     pub running: Option<ScrubProgress>,
     /// The last scrub that this process has completed.
     pub last: Option<ScrubResult>,
-    /// The number of corrupt files that scrubs have found since the process started.
+    /// The number of corrupt files that any reader has found since the process started.
     pub found_total: u64,
     /// Each corruption that isn't repaired yet, with its consequence and remedy.
     pub unrepaired: Vec<String>,
@@ -56,7 +56,8 @@ pub struct ScrubResult {
     pub files: u64,
     /// The bytes that it has read.
     pub bytes: u64,
-    /// The names of the corrupt files.
+    /// The names of the corrupt files, including those that other readers have found since the
+    /// scrub before it.
     pub corrupt: Vec<String>,
     /// The files that couldn't be checked, each with the error. They may be intact.
     pub unchecked: Vec<String>,

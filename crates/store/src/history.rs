@@ -150,6 +150,10 @@ pub trait HistoryStore: Debug + Send + Sync {
         None
     }
 
+    /// A part of this run has failed its verification.
+    #[doc(hidden)]
+    fn on_corrupt_index(&self, _number: u64) {}
+
     /// Whether so many runs wait in memory to be written that the index shouldn't grow.
     #[doc(hidden)]
     fn is_index_backlogged(&self) -> bool {

@@ -229,6 +229,15 @@ impl<T: Snapshot> StateSnapshot<T> {
         self.chunk_after(None, at, max_bytes)
     }
 
+    /// Like [`StateSnapshot::chunk`], but returns the reason if a record can't be read.
+    #[doc(hidden)]
+    pub fn try_chunk(&self, at: &Cursor, max_bytes: u64) -> Result<Chunk, String> {
+        self.keys.try_read(|keys| {
+            let snapshot = StateSnapshot { keys: keys.clone(), parts: self.parts.clone(), ..*self };
+            snapshot.chunk(at, max_bytes)
+        })
+    }
+
     /// The part of this snapshot that [`StateSnapshot::delta_since`] needs later: everything but
     /// the keys' records.
     pub fn delta_base(&self) -> DeltaBase<T> {

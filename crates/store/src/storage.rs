@@ -4,7 +4,7 @@
 //! can be read on another thread while the storage changes. Checkpoints, transfers and backups are
 //! made from snapshots ([`StateSnapshot`](crate::StateSnapshot)). If an engine's disk fails or
 //! returns wrong bytes, the engine ends the process instead of returning (S3): no later answer
-//! could be trusted.
+//! could be trusted. The exception is [`Snapshot::try_read`], whose caller discards what it read.
 //!
 //! Older versions of keys aren't kept here: [`History`](crate::History) has them.
 
@@ -234,6 +234,13 @@ pub trait Snapshot: Clone + Send + 'static {
             Some(_) | None => visit(key, record),
         });
         None
+    }
+
+    /// Calls `read`, whose scans of the given snapshot don't end the process if the disk fails.
+    /// Such a scan yields wrong records, so only the reason is returned then.
+    #[doc(hidden)]
+    fn try_read<T>(&self, read: impl FnOnce(&Self) -> T) -> Result<T, String> {
+        Ok(read(self))
     }
 
     /// This snapshot for a scan that needs only the lengths of values. An engine on disk then shows

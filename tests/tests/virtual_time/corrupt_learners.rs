@@ -1,5 +1,8 @@
 //! Learners find their corrupt files and repair them, without giving up a last copy.
 
+mod backups;
+mod reports;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -57,9 +60,12 @@ fn file(daemons: &Daemons, id: LearnerId, prefixes: &str) -> PathBuf {
 }
 
 fn flip(path: &Path) {
+    flip_at(path, path.metadata().unwrap().len() as usize / 2);
+}
+
+fn flip_at(path: &Path, offset: usize) {
     let mut bytes = fs::read(path).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
+    bytes[offset] ^= 1;
     fs::write(path, bytes).unwrap();
 }
 
@@ -137,7 +143,7 @@ fn s11_learners_that_are_all_corrupt_keep_serving_and_keep_their_stores_and_the_
         let tables = Vec::from_iter(learners.iter().map(|id| file(&daemons, *id, "store-/tables/")));
         tables.iter().for_each(|table| flip(table));
 
-        // l2 doesn't know of its corruption yet, and would stop if it sent a snapshot.
+        // l2 doesn't know of its corruption yet, and would fail to send a snapshot.
         scrub(&daemons, L1, &["is corrupt", "synod admin recover"]).await;
         let before = floor(&daemons).await;
         put(&daemons, 1, 40).await;

@@ -45,6 +45,10 @@ pub(super) fn is_corruption(error: &VoteLogError) -> bool {
     }
 }
 
+pub(super) fn segment_name(segment: u64) -> String {
+    format!("segment-{segment:016x}")
+}
+
 impl<D: Disk> VoteLog<D> {
     /// Where the journal has the latest vote for `slot`, for tools that inject corruption.
     #[doc(hidden)]
@@ -94,6 +98,7 @@ impl<D: Disk> VoteLog<D> {
 
         error!(%slot, segment = location.segment(), "the vote for a chosen slot is corrupt; other members supply its value. Don't restart this acceptor until `synod status` shows the repair");
         self.begin_repair(location.segment()).unreadable.insert(slot);
+        self.unreported_segments.insert(location.segment());
     }
 
     fn retire(&mut self, segment: u64) -> Result<bool, Error> {
@@ -139,9 +144,9 @@ impl<D: Disk> VoteLog<D> {
             "a leader, and a new checkpoint from every learner: start or remove any that are down"
         };
         Some(format!(
-            "its journal is corrupt (segment-{:016x}), so it can't restart; keep it running until log truncation has dropped that \
+            "its journal is corrupt ({}), so it can't restart; keep it running until log truncation has dropped that \
              segment, which needs {need}",
-            repair.segment
+            segment_name(repair.segment)
         ))
     }
 }

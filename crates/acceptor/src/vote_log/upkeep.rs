@@ -5,6 +5,7 @@ use synod_process::Maintenance;
 use synod_protocol::ClusterVersion;
 use synod_protocol::scrub::ScrubTarget;
 
+use super::repair::segment_name;
 use super::{VoteLog, VoteLogError};
 use crate::acceptor::Acceptor;
 use crate::free_space::Space;
@@ -66,6 +67,10 @@ impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
         };
         self.on_corrupt_segment(extent.segment())?;
         self.update_acceptor(acceptor).map(|()| true)
+    }
+
+    fn take_corrupt_files(&mut self, _acceptor: &mut Acceptor) -> Vec<String> {
+        std::mem::take(&mut self.unreported_segments).into_iter().map(segment_name).collect()
     }
 
     fn unrepaired(&self, _acceptor: &Acceptor) -> Vec<String> {

@@ -37,9 +37,7 @@ pub fn read(directory: &Path) -> Result<Option<ClusterVersion>, ClassifiedError>
         return Ok(None);
     }
 
-    // The text is checked as a whole, so that a flipped bit can't raise the version.
-    let version = str::from_utf8(&bytes).ok().and_then(|text| text.split(' ').next()?.parse().ok());
-    match version.and_then(ClusterVersion::new).filter(|version| text(*version).as_bytes() == bytes) {
+    match decode(&bytes) {
         Some(version) if version > ClusterVersion::NEWEST => Err(ClassifiedError::new(
             ErrorClass::Wrong,
             format!(
@@ -55,6 +53,16 @@ pub fn read(directory: &Path) -> Result<Option<ClusterVersion>, ClassifiedError>
             Ok(None)
         }
     }
+}
+
+fn decode(bytes: &[u8]) -> Option<ClusterVersion> {
+    // The text is checked as a whole, so that a flipped bit can't raise the version.
+    let version = str::from_utf8(bytes).ok().and_then(|text| text.split(' ').next()?.parse().ok());
+    version.and_then(ClusterVersion::new).filter(|version| text(*version).as_bytes() == bytes)
+}
+
+pub(super) fn is_intact(bytes: &[u8]) -> bool {
+    bytes == UNKNOWN || decode(bytes).is_some()
 }
 
 /// Creates the file before this release writes anything that looks like an older release's data.

@@ -7,7 +7,7 @@ use std::path::Path;
 use synod_journal::directory::replace_file;
 use synod_protocol::PlacementEdits;
 
-const FILE: &str = "placement";
+pub(super) const FILE: &str = "placement";
 
 /// Reads the edits. Peers have them too, so a file that can't be used counts as missing.
 pub(crate) fn read(directory: &Path) -> PlacementEdits {
@@ -20,6 +20,10 @@ pub(crate) fn read(directory: &Path) -> PlacementEdits {
         tracing::warn!(path = %path.display(), "ignores an unreadable file, and learns sites and priorities from its peers");
         PlacementEdits::default()
     })
+}
+
+pub(super) fn is_intact(bytes: &[u8]) -> bool {
+    PlacementEdits::from_file(bytes).is_some()
 }
 
 pub(crate) fn write(directory: &Path, edits: &PlacementEdits) -> io::Result<()> {

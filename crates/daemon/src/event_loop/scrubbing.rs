@@ -11,7 +11,7 @@ use synod_protocol::trace::summary::Summarize;
 use synod_protocol::wire::Payload;
 
 use super::EventLoop;
-use crate::data_dir::{DataDir, cluster_version, placement};
+use crate::data_dir::{DataDir, cluster_version, corrupt_small_files, placement};
 use crate::scrubber::{ScrubHistory, Scrubber, find_corrupt_files};
 
 impl<R, D> EventLoop<R, D>
@@ -36,6 +36,10 @@ where
     /// Has the daemon's own files rewritten from memory if they differ from what it has recorded.
     fn recheck_small_files(&mut self, now: Duration) {
         let Some(directory) = self.data.as_ref().map(DataDir::directory) else { return };
+        if let Some(scrubber) = &self.scrubber {
+            corrupt_small_files(&directory).for_each(|file| scrubber.history().record_corruption(file));
+        }
+
         self.recorded_edits = placement::read(&directory);
         if self.version.is_some()
             && cluster_version::read(&directory).is_ok_and(|found| found < self.recorded_version)
@@ -53,7 +57,11 @@ where
             for file in find_corrupt_files(&data.directory(), self.disk.scrub_targets(&self.process.role)) {
                 tracing::error!(file, "a file is corrupt, so the stop waits for its repair; check the disk");
                 let begun = self.disk.on_corrupt_file(&mut self.process.role, &file);
-                begun.map_err(|error| self.storage_failure("repair a corrupt file", &error))?;
+                if begun.map_err(|error| self.storage_failure("repair a corrupt file", &error))?
+                    && let Some(scrubber) = &self.scrubber
+                {
+                    scrubber.history().record_corruption(file);
+                }
             }
         }
         Ok(self.disk.unrepaired(&self.process.role).is_empty())

@@ -30,7 +30,7 @@ struct Runs {
     is_failing: bool,
 }
 
-fn file_name(number: u64) -> String {
+pub(super) fn file_name(number: u64) -> String {
     format!("{INDEX_PREFIX}{number}")
 }
 

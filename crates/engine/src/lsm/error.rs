@@ -90,6 +90,14 @@ impl EngineError {
         }
     }
 
+    /// Why a read has failed, without the advice for a process that stops.
+    pub(super) fn cause(&self) -> String {
+        match self.io_error() {
+            Some(error) => format!("a table is corrupt, or its disk fails ({error})"),
+            None => "a table is corrupt".into(),
+        }
+    }
+
     /// Whether the system refused a write, mostly for lack of space. The store is unchanged then.
     pub fn is_no_space(&self) -> bool {
         matches!(self, EngineError::Uncompacted { .. }) || self.io_error().is_some_and(is_resource_exhausted)

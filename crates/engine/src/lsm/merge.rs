@@ -13,7 +13,6 @@ use super::error::EngineError;
 use super::internals::InternalValue;
 use super::overlay::Overlay;
 use super::tables::Tables;
-use super::tree::Tree;
 use super::{encoding, key_index};
 
 /// The fixed cost of one entry, expressed as bytes read.
@@ -72,12 +71,13 @@ pub(super) struct MergeIterator<'a> {
 }
 
 impl<'a> MergeIterator<'a> {
-    /// From `first` on.
+    /// From `first` on. If `on_error` returns, the tree's remaining entries are left out.
     pub(super) fn new(
         (live, frozen): (&'a Overlay, Option<&'a Overlay>),
-        (tree, tables): (&'a Tree, &'a Tables),
+        tables: &'a Tables,
         uses_index: bool,
         first: Bound<&'a [u8]>,
+        on_error: impl Fn(EngineError) + Copy + 'a,
     ) -> MergeIterator<'a> {
         let entry = |(key, record)| Entry::Overlay(key, record);
         let newest: Entries<'a> = Box::new(live.from(first).map(entry));
@@ -90,7 +90,8 @@ impl<'a> MergeIterator<'a> {
             let prefix = if uses_index { key_index::PREFIX } else { encoding::RECORDS };
             let found = tables
                 .entries_under(prefix, first)
-                .map(|found| found.unwrap_or_else(|error| tree.fail_stop(error)));
+                .map_while(move |found| found.map_err(on_error).ok())
+                .fuse();
             found.map(move |entry| if uses_index { Entry::Index(entry) } else { Entry::Record(entry) })
         });
         MergeIterator {

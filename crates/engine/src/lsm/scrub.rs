@@ -4,7 +4,6 @@
 //! only on disk. A start doesn't read whole tables, so the corrupt ones are listed in a file.
 //! Otherwise the store would count as a copy again after a restart (S11).
 
-use std::collections::BTreeSet;
 use std::io::Read;
 use std::sync::{Arc, Mutex};
 
@@ -35,7 +34,6 @@ struct Store {
     listed_manifest: Option<u64>,
     /// A manifest's number, and the name of the corrupt file: that manifest or `current`.
     corrupt_manifest: Option<(u64, String)>,
-    corrupt_tables: BTreeSet<u64>,
     is_owner_corrupt: bool,
 }
 
@@ -66,7 +64,7 @@ impl StoreIntegrity {
             verify(file, size)?;
             if let Some(shared) = shared.upgrade()
                 && let Some(store) = &mut *lock(&shared)
-                && store.table_id(&table).is_some_and(|id| store.corrupt_tables.remove(&id))
+                && store.table_id(&table).is_some_and(|id| store.tree.tables().corrupt_ids().remove(&id))
             {
                 store.save_corrupt_tables();
             }
@@ -106,7 +104,7 @@ impl Integrity for StoreIntegrity {
 
         if let Some(id) = store.table_id(name) {
             let is_in_use = store.tree.tables().contains(id);
-            if is_in_use && store.corrupt_tables.insert(id) {
+            if is_in_use && store.tree.tables().corrupt_ids().insert(id) {
                 store.save_corrupt_tables();
             }
             return is_in_use;
@@ -139,12 +137,12 @@ impl Store {
     fn new(tree: &Tree) -> Store {
         // Without the list, the next scrub finds these tables again.
         let list = std::fs::read_to_string(tree.folder().join(CORRUPT_TABLES)).unwrap_or_default();
+        tree.tables().corrupt_ids().extend(list.lines().filter_map(|line| line.parse::<u64>().ok()));
         Store {
             tree: tree.clone(),
             prefix: format!("{}/", tree.folder().file_name().unwrap_or_default().display()),
             listed_manifest: None,
             corrupt_manifest: None,
-            corrupt_tables: list.lines().filter_map(|line| line.parse().ok()).collect(),
             is_owner_corrupt: false,
         }
     }
@@ -157,13 +155,12 @@ impl Store {
         name.strip_prefix(&self.prefix)?.strip_prefix(TABLES)?.strip_prefix('/')?.parse().ok()
     }
 
-    /// A merge can replace a table without reading its corrupt part, such as a filter.
     fn corrupt_table(&self) -> Option<u64> {
-        self.corrupt_tables.iter().copied().find(|id| self.tree.tables().contains(*id))
+        self.tree.tables().corrupt_table()
     }
 
     fn save_corrupt_tables(&self) {
-        let list: String = self.corrupt_tables.iter().map(|id| format!("{id}\n")).collect();
+        let list: String = self.tree.tables().corrupt_ids().iter().map(|id| format!("{id}\n")).collect();
         if let Err(error) = replace_file(self.tree.folder(), CORRUPT_TABLES, list.as_bytes()) {
             tracing::warn!(%error, "can't write the file {CORRUPT_TABLES}; after a restart, the first scrub updates it");
         }

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 use std::ops::{Bound, ControlFlow};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use synod_protocol::message::KeyRange;
@@ -37,6 +37,8 @@ pub struct DiskSnapshot {
     len: u64,
     /// Whether scans read the key index.
     uses_index: bool,
+    /// Within [`Snapshot::try_read`], the first error. Elsewhere, an error stops the process.
+    failure: Option<Arc<OnceLock<EngineError>>>,
 }
 
 impl DiskSnapshot {
@@ -58,20 +60,39 @@ impl DiskSnapshot {
             frozen,
             len,
             uses_index: false,
+            failure: None,
         }
     }
 
     fn merged<'a>(&'a self, first: Bound<&'a [u8]>) -> MergeIterator<'a> {
         MergeIterator::new(
             (&self.live, self.frozen.as_ref()),
-            (&self.tree, &*self.tables),
+            &self.tables,
             self.uses_index,
             first,
+            |error| self.on_error(error),
         )
     }
 
+    #[cold]
+    fn on_error(&self, error: EngineError) {
+        match &self.failure {
+            Some(failure) => _ = failure.get_or_init(|| error),
+            None => self.tree.fail_stop(error),
+        }
+    }
+
+    fn has_failed(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.get().is_some())
+    }
+
+    /// The key index only saves time, so it isn't read while it may be the corrupt part of a table.
+    fn has_usable_index(&self) -> bool {
+        self.tables.is_indexed() && self.tables.corrupt_table().is_none()
+    }
+
     fn record_of<'a>(&self, entry: &'a Entry<'_>, zeros: &'a mut Vec<u8>) -> Option<RecordRef<'a>> {
-        entry.record(zeros).unwrap_or_else(|error| self.tree.fail_stop(error))
+        entry.record(zeros).map_err(|error| self.on_error(error)).ok()?
     }
 
     /// Reads all sources in order. It seeks past known [gaps](super::gaps), and reports new ones.
@@ -121,6 +142,11 @@ impl DiskSnapshot {
                 }
             };
 
+            // After an error, records are missing. Other scans would skip them as part of a gap.
+            if self.has_failed() {
+                return None;
+            }
+
             // The gap ends at its last tombstone, so that puts at a queue's tail don't split it.
             if is_gap && let Some(last) = last_tombstone {
                 let from = last_record.as_ref().map_or(first, |entry| Bound::Excluded(entry.key()));
@@ -131,7 +157,7 @@ impl DiskSnapshot {
                 ControlFlow::Continue(entry) => last_record.insert(entry),
                 ControlFlow::Break(passed) => return passed,
             };
-            let record = self.record_of(entry, &mut zeros).expect("it is no tombstone");
+            let record = self.record_of(entry, &mut zeros)?;
             visit(entry.key(), record).continue_value()?;
         }
     }
@@ -158,7 +184,8 @@ impl DiskSnapshot {
             }
 
             let Some(record) = self.get(key) else {
-                self.tree.fail_stop(EngineError::Damaged("a key of the index has no record".into()))
+                self.on_error(EngineError::Damaged("a key of the index has no record".into()));
+                return ControlFlow::Break(());
             };
             let flow = visit(key, RecordRef::of(&record));
             last = flow.is_continue().then(|| Bytes::copy_from_slice(key));
@@ -200,7 +227,7 @@ impl Snapshot for DiskSnapshot {
     fn get(&self, key: &[u8]) -> Option<Record> {
         match std::iter::once(&self.live).chain(&self.frozen).find_map(|overlay| overlay.get(key)) {
             Some(known) => known.cloned(),
-            None => self.tables.record(key).unwrap_or_else(|error| self.tree.fail_stop(error)),
+            None => self.tables.record(key).map_err(|error| self.on_error(error)).ok()?,
         }
     }
 
@@ -208,7 +235,7 @@ impl Snapshot for DiskSnapshot {
     where
         V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
     {
-        let can_look_up = !self.uses_index && self.tables.is_indexed();
+        let can_look_up = !self.uses_index && self.has_usable_index();
         if can_look_up && self.tables.has_large_blocks_near(&encoding::record_key(&lowest_key(first))) {
             self.slice_by_lookups(first, end, max_bytes, &mut visit)
         } else {
@@ -216,8 +243,14 @@ impl Snapshot for DiskSnapshot {
         }
     }
 
+    fn try_read<T>(&self, read: impl FnOnce(&Self) -> T) -> Result<T, String> {
+        let failure = Arc::new(OnceLock::new());
+        let result = read(&DiskSnapshot { failure: Some(Arc::clone(&failure)), ..self.clone() });
+        failure.get().map_or(Ok(result), |error| Err(error.cause()))
+    }
+
     fn without_values(self) -> DiskSnapshot {
-        DiskSnapshot { uses_index: self.tables.is_indexed(), ..self }
+        DiskSnapshot { uses_index: self.has_usable_index(), ..self }
     }
 
     fn count_slice(&self, keys: &KeyRange, max_bytes: u64) -> Option<(u64, Option<Bytes>)> {

@@ -5,9 +5,10 @@
 //! 3. Its snapshots keep every table that is written after them, until a later compaction. Here a
 //!    table's file goes as soon as neither the tree nor a reader has it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use lsm_tree::{AbstractTree, AnyTree, SeqNo, UserKey, UserValue};
 use synod_store::Record;
@@ -18,6 +19,7 @@ use super::long_keys::{self, STEM_BYTES, Unpacker};
 use super::parallel_io::drop_in_background;
 use super::run_heap::RunHeap;
 use super::{block_prefix, encoding};
+use crate::integrity::lock;
 
 /// If a table's blocks have this size on average, reads of small records avoid loading them.
 const LARGE_BLOCK_BYTES: u64 = 32 << 10;
@@ -31,6 +33,8 @@ pub(super) struct Tables {
     has_buckets: bool,
     /// The size of each table before compression.
     uncompressed_bytes: BTreeMap<u64, u64>,
+    /// The tables that are known to be corrupt. All versions of a tree share this set.
+    corrupt_ids: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 /// The tables of a run that may have `key` or later ones.
@@ -50,7 +54,17 @@ impl Tables {
             Some((table.id(), known.or_else(|| internals::uncompressed_bytes(table))?))
         };
         let uncompressed_bytes = version.iter_tables().filter_map(sized).collect();
-        Tables { runs, manifest: version.id(), is_indexed, has_buckets, uncompressed_bytes }
+        let corrupt_ids = older.map(|older| Arc::clone(&older.corrupt_ids)).unwrap_or_default();
+        Tables { runs, manifest: version.id(), is_indexed, has_buckets, uncompressed_bytes, corrupt_ids }
+    }
+
+    pub(super) fn corrupt_ids(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        lock(&self.corrupt_ids)
+    }
+
+    /// A merge can replace a table without reading its corrupt part, such as a filter.
+    pub(super) fn corrupt_table(&self) -> Option<u64> {
+        self.corrupt_ids().iter().copied().find(|id| self.contains(*id))
     }
 
     /// The number of the manifest that lists them.
@@ -95,11 +109,28 @@ impl Tables {
             {
                 return Ok(Some(entry));
             }
-            if let Some(entry) = table.get(key, SeqNo::MAX, hash)? {
+            let found = table.get(key, SeqNo::MAX, hash);
+            if let Some(entry) = found.or_else(|error| self.get_without_filter(table, key, error))? {
                 return Ok(Some(entry));
             }
         }
         Ok(None)
+    }
+
+    /// Repeats a failed lookup in a table that is known to be corrupt. The corrupt part may be its
+    /// filter, which a scan doesn't read.
+    #[cold]
+    fn get_without_filter(
+        &self,
+        table: &Table,
+        key: &[u8],
+        error: lsm_tree::Error,
+    ) -> lsm_tree::Result<Option<InternalValue>> {
+        if !self.corrupt_ids().contains(&table.id()) {
+            return Err(error);
+        }
+        let only = Bound::Included(UserKey::from(key));
+        table.range((only.clone(), only)).next().transpose()
     }
 
     /// Whether a run that is newer than this one has a record or a tombstone for `key`.

@@ -114,6 +114,15 @@ impl HistoryThread {
         is_in_use
     }
 
+    /// The files that reads have found corrupt since the last call. Peers may have what was lost.
+    pub(crate) fn take_corrupt_files<S: Storage>(&self, learner: &mut Learner<S>) -> Vec<String> {
+        let files = self.0.take_corrupt_files();
+        if !files.is_empty() {
+            learner.enable_backfill();
+        }
+        files
+    }
+
     /// Makes the history durable, up to the checkpoint that is about to be written.
     pub(crate) fn sync(&self) {
         if let Err(error) = self.0.sync(now_s()) {

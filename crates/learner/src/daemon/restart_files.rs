@@ -9,6 +9,7 @@ use std::fs;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use synod_daemon::Setup;
 use synod_journal::directory::{remove_file, replace_file};
 use synod_protocol::role::Role;
 use synod_protocol::scrub::ScrubTarget;
@@ -43,6 +44,15 @@ impl RestartFiles {
         let found = restart.members.clone();
         learner.resume(restart);
         RestartFiles { directory: directory.into(), roster_number: 0, found }
+    }
+
+    /// Reports a corrupt file `members`. Call it before the first update replaces that file.
+    pub(crate) fn report_corruption(&self, setup: &Setup) {
+        let path = self.directory.join(MEMBERS);
+        if self.found.is_none() && fs::read(path).is_ok_and(|bytes| decode(&bytes).is_none()) {
+            warn!("the file {MEMBERS} is corrupt, and is rewritten; check the disk");
+            setup.report_corruption(MEMBERS.into());
+        }
     }
 
     /// Writes the members, if they have changed.

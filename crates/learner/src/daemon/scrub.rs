@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use synod_daemon::Setup;
 use synod_engine::integrity::{Integrity, Remedy};
 use synod_journal::Disk;
 use synod_journal::directory::folder::Folder;
+use synod_protocol::Slot;
 use synod_protocol::scrub::ScrubTarget;
 use synod_store::Storage;
 use tracing::{error, info};
@@ -19,6 +21,8 @@ pub(super) struct StateFiles {
     integrity: Box<dyn Integrity>,
     /// The free space on the disk. It is measured at most once per tick.
     free_bytes: Option<u64>,
+    /// The corrupt file that the start has set aside, and the slot of the state that was left.
+    set_aside: Option<(String, Slot)>,
 }
 
 impl StateFiles {
@@ -28,9 +32,22 @@ impl StateFiles {
         integrity: Box<dyn Integrity>,
         learner: &mut Learner<S>,
     ) -> StateFiles {
-        let mut files = StateFiles { directory: directory.into(), integrity, free_bytes: None };
+        let mut files =
+            StateFiles { directory: directory.into(), integrity, free_bytes: None, set_aside: None };
         files.inform(learner);
         files
+    }
+
+    /// Reports the corrupt file that the start has set aside, if there is one.
+    pub(super) fn after_quarantine<S: Storage>(
+        self,
+        file: Option<String>,
+        setup: &Setup,
+        learner: &Learner<S>,
+    ) -> StateFiles {
+        let Some(file) = file else { return self };
+        setup.report_corruption(file.clone());
+        StateFiles { set_aside: Some((file, learner.machine().applied())), ..self }
     }
 
     pub(super) fn targets(&self) -> Vec<ScrubTarget> {
@@ -119,10 +136,20 @@ impl StateFiles {
 
     /// The corruption that isn't repaired yet, for operators.
     pub(super) fn describe<S: Storage>(&self, learner: &Learner<S>) -> Option<String> {
+        if let Some((file, applied)) = &self.set_aside
+            && *applied == learner.machine().applied()
+            && learner.snapshot_receiver.needs_snapshot()
+        {
+            return Some(format!(
+                "it has set the corrupt {file} aside, and needs another learner's snapshot; if none has the state, keep all data \
+                 directories, and run `synod admin recover` with a backup or archive"
+            ));
+        }
+
         let (file, remedy) = self.integrity.corruption()?;
         let consequence = match remedy {
             Remedy::Checkpoint => "a restart would lose its state",
-            Remedy::Snapshot => "it stops if it reads the corrupt part",
+            Remedy::Snapshot => "it stops if a request needs the corrupt part",
         };
 
         let needed_bytes = second_store_bytes(learner);
@@ -135,15 +162,15 @@ impl StateFiles {
         } else if learner.snapshot_receiver.needs_snapshot() || learner.checkpoints.is_unsaved() {
             "it is replacing its store with a peer's snapshot".into()
         } else if learner.state.peers().next().is_none() {
-            "no other learner can supply the state: keep all data directories, and run `synod admin recover` with a backup or archive".into()
+            "no other learner can supply the state: try `synod backup` now, keep all data directories, and run `synod admin recover` with a backup or archive".into()
         } else if self.measure_free_bytes() < needed_bytes {
             format!(
                 "the repair needs {} MiB of free space in its data directory",
                 needed_bytes.div_ceil(1 << 20)
             )
         } else {
-            "it waits for another learner that passes a scrub: start those that are down. If all are corrupt, keep all data \
-             directories, and run `synod admin recover` with a backup or archive".into()
+            "it waits for another learner that passes a scrub: start those that are down. If all are corrupt, try `synod backup` now, \
+             keep all data directories, and run `synod admin recover` with a backup or archive".into()
         };
         Some(format!("its file {file} is corrupt, so {consequence}; {advice}"))
     }

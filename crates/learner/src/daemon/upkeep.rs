@@ -13,6 +13,7 @@ use super::defragmenter::Defragmenter;
 use super::engine_move::EngineMove;
 use super::scrub::StateFiles;
 use crate::learner::Learner;
+use crate::state::Corruption;
 
 /// The memory's limits are read again after this many ticks. They lie in several files, and rarely
 /// change.
@@ -102,6 +103,14 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
         Ok(self.checkpoints.restart_files().on_corrupt_file(name)
             || self.checkpoints.history().on_corrupt_file(learner, name)
             || (!self.is_converting() && self.files.on_corrupt_file(learner, name)))
+    }
+
+    fn take_corrupt_files(&mut self, learner: &mut Learner<S>) -> Vec<String> {
+        self.checkpoints.history().take_corrupt_files(learner)
+    }
+
+    fn take_scrub_request(&mut self, learner: &mut Learner<S>) -> bool {
+        learner.snapshot_sender.take_failed_read() && learner.state.corruption != Some(Corruption::Table)
     }
 
     fn unrepaired(&self, learner: &Learner<S>) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Replaces a store that has a corrupt table by a peer's snapshot, while the learner runs.
 //!
-//! A peer would stop if it read a corrupt table of its own, so the peers are asked to scrub first.
+//! A transfer fails if the peer has a corrupt table too, so the peers are asked to scrub first.
 //! This learner keeps serving until one reports intact files. It then fetches that peer's snapshot
 //! into a second store. The corrupt store stays in place until the new one is durable (I16), so a
 //! failed attempt loses nothing.

@@ -11,6 +11,9 @@
 //! for much longer, since it may write to a pipe. What a snapshot keeps alive grows with the log,
 //! so it is also dropped when the log has outgrown its limit: `pin_bytes`, plus three times the
 //! bytes sent so far (I14). So only a transfer that is slower than the log must start over.
+//!
+//! A record that can't be read fails the transfer, but doesn't stop the learner. So a client may
+//! try a backup even if a table is corrupt: the corrupt part may not hold a record.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +25,7 @@ use synod_protocol::message::{NoSnapshot, SnapshotChunk, SnapshotFetch, ToClient
 use synod_protocol::role::{Delay, ProtocolViolation};
 use synod_protocol::{ClientId, ClusterVersion, Control, LearnerId, NodeId, Slot, StallReport, Value, wire};
 use synod_store::{Cursor, SnapshotOrigin, StateSnapshot, Storage};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use super::log_pins::LogPins;
 use crate::query::report_loading;
@@ -46,6 +49,8 @@ pub(crate) struct SnapshotSender<S: Storage> {
     served: Vec<ServedSnapshot<S>>,
     /// Peers that have the whole snapshot, and fetch the log after it.
     pins: LogPins,
+    /// Whether a record couldn't be read, and the daemon hasn't been told yet.
+    has_failed_read: bool,
 }
 
 #[derive(Clone)]
@@ -210,15 +215,23 @@ impl<S: Storage> SnapshotSender<S> {
             if fetch.cursor.is_empty() { Ok(Cursor::start()) } else { wire::decode_opaque(&fetch.cursor) };
         let position = position
             .map_err(|error| ProtocolViolation::new(from, format!("the cursor of a snapshot: {error}")))?;
-        // Nobody gets a state that may be wrong (S7). Reading a corrupt table stops the process.
-        let is_unfit = state.suspects_divergence || state.corruption == Some(Corruption::Table);
+        // Nobody gets a state that may be wrong (S7). A peer would repeat a failing transfer for
+        // ever, so it gets none from a corrupt store.
+        let is_corrupt = state.corruption == Some(Corruption::Table);
+        let is_unfit = state.suspects_divergence || is_corrupt && matches!(from, NodeId::Learner(_));
         let index = if is_unfit { None } else { self.find_or_take(from, &fetch, state, effects) };
         let Some(index) = index else {
             send_no_snapshot(from, none, effects);
             return Ok(());
         };
         let ServedSnapshot { snapshot, usage } = &mut self.served[index];
-        let chunk = snapshot.chunk(&position, state.config.tuning.chunk_bytes);
+        let chunk = match snapshot.try_chunk(&position, state.config.tuning.chunk_bytes) {
+            Ok(chunk) => chunk,
+            Err(why) => {
+                self.on_failed_read(from, none, &why, effects);
+                return Ok(());
+            }
+        };
         let (slot, cursor, bytes) = (snapshot.applied(), fetch.cursor, chunk.bytes);
         chunk.next.iter().for_each(|next| usage.on_sent(next, bytes.len() as u64));
         let next = chunk.next.map(|next| wire::encode_opaque(&next));
@@ -243,6 +256,26 @@ impl<S: Storage> SnapshotSender<S> {
         let checksum = SnapshotChunk::checksum(slot, &cursor, &bytes, next.as_deref());
         send_chunk(from, SnapshotChunk { slot, cursor, bytes, next, checksum }, effects);
         Ok(())
+    }
+
+    #[cold]
+    fn on_failed_read(&mut self, from: NodeId, none: NoSnapshot, why: &str, effects: &mut Out) {
+        if !std::mem::replace(&mut self.has_failed_read, true) {
+            error!(%why, "can't send a snapshot, because a record can't be read; check the disk, and see `synod status`");
+        }
+
+        if matches!(from, NodeId::Client(_)) {
+            let reason = format!("it can't read a record, because {why}");
+            effects.send_control(from, Control::Stall(StallReport::new(StallReport::UNREADABLE, reason)));
+        } else {
+            send_no_snapshot(from, none, effects);
+        }
+    }
+
+    /// Whether a record couldn't be read since the last call.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn take_failed_read(&mut self) -> bool {
+        std::mem::take(&mut self.has_failed_read)
     }
 
     /// The cursor after the last chunk of this snapshot that was sent to a client or a peer.
@@ -344,7 +377,7 @@ impl<S: Storage> SnapshotSender<S> {
 
 impl<S: Storage> Default for SnapshotSender<S> {
     fn default() -> Self {
-        SnapshotSender { served: Vec::new(), pins: LogPins::default() }
+        SnapshotSender { served: Vec::new(), pins: LogPins::default(), has_failed_read: false }
     }
 }
 

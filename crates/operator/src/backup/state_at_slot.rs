@@ -4,16 +4,20 @@
 //! began. A learner's snapshot has them before its first key (I10). So that part of one is fetched,
 //! and the keys are listed at its revision. Unlike the rest of the snapshot, a list can be read
 //! without its values, and can go on at another learner.
+//!
+//! A list that meets a corrupt block stops its learner, whereas a snapshot only fails. So if the
+//! learner has a corrupt file, its whole snapshot is read first, to prove that all records can be.
 
 use std::collections::BTreeMap;
 
 use synod_client::{CallError, Client, List};
+use synod_link::{Frame, Received};
 use synod_protocol::message::{
     Consistency, KeyRange, Message, QueryKind, QueryReply, QueryResult, RangePage, RangeQuery, ToClient,
     ToLearner,
 };
 use synod_protocol::rights::{EtcdPassword, Rights};
-use synod_protocol::{ClusterId, LeaseId, Lineage, Revision, Slot};
+use synod_protocol::{ClusterId, Control, LearnerId, LeaseId, Lineage, Revision, Slot, StallReport};
 use synod_store::{SnapshotError, SnapshotReader};
 
 use super::snapshot_transfer::{ChunkReply, SnapshotTransfer};
@@ -55,6 +59,9 @@ pub enum StateFetchError {
     /// The learner can't send its state at the moment.
     #[error("its learner lags, or is busy with other backups")]
     NoSnapshot,
+    /// The learner can't read a record, for this reason.
+    #[error("its learner is unusable: {0}")]
+    Unreadable(String),
     /// What it has sent is no state.
     #[error(transparent)]
     Content(#[from] SnapshotError),
@@ -71,13 +78,67 @@ pub struct StateFetch {
     is_complete: bool,
 }
 
+/// Makes sure that the learner of `client` can read all its records, or else moves the client.
+async fn avoid_unreadable_records(client: &Client) -> Result<(), StateFetchError> {
+    let Some((cluster, attached)) = client.attachment().await else { return Ok(()) };
+    let file = ScopedCluster::of(client.cluster());
+    let check = |learner: LearnerId| {
+        let connecting = file.connect_member(&cluster, learner.into(), STATUS_TIMEOUT);
+        async move { StateFetch::new(connecting.await?, Slot::FIRST).check_records().await }
+    };
+
+    let why = match check(attached).await {
+        Err(StateFetchError::Unreadable(why)) => why,
+        // The client fails over by itself, and reports an outage better.
+        Ok(()) | Err(StateFetchError::Rpc(_)) => return Ok(()),
+        Err(error) => return Err(error),
+    };
+
+    for other in cluster.learners.keys().copied().filter(|other| *other != attached) {
+        if check(other).await.is_ok() {
+            // The caller's next attempt checks whether the client has really moved.
+            client.attach_to(&cluster, other);
+            return Err(StateFetchError::NoSnapshot);
+        }
+    }
+    Err(StateFetchError::Unreadable(why))
+}
+
 impl StateFetch {
+    fn new(connection: Connection, min_slot: Slot) -> StateFetch {
+        StateFetch {
+            connection,
+            transfer: SnapshotTransfer::new(min_slot),
+            contents: SnapshotReader::new(),
+            page: None,
+            is_complete: false,
+        }
+    }
+
+    /// If the learner has a corrupt file, fetches and discards its whole snapshot.
+    async fn check_records(mut self) -> Result<(), StateFetchError> {
+        if self.connection.corruption().await?.is_none() {
+            return Ok(());
+        }
+
+        loop {
+            match self.next_chunk().await {
+                Ok(ChunkReply::Chunk(chunk)) if chunk.next.is_none() => return Ok(()),
+                Ok(ChunkReply::Chunk(_)) => {}
+                Err(error @ StateFetchError::Unreadable(_)) => return Err(error),
+                Ok(_) | Err(_) => return Err(StateFetchError::NoSnapshot),
+            }
+        }
+    }
+
     /// Fixes the slot, and returns the list of its keys too. The learner is asked with the rights
     /// of this process, whomever `client` acts for.
     pub async fn begin(
         client: &Client,
         consistency: Consistency,
     ) -> Result<(StateFetch, List), StateFetchError> {
+        Box::pin(avoid_unreadable_records(client)).await?;
+
         // A read finds the slot that the state must have reached (S10), and a learner that has.
         let all_keys = || client.list(KeyRange::all()).with(consistency);
         let mut probe = all_keys().keys_only().limit(1);
@@ -97,13 +158,7 @@ impl StateFetch {
             want: QueryKind::Records,
         })));
 
-        let mut fetch = StateFetch {
-            connection,
-            transfer: SnapshotTransfer::new(probe.slot()),
-            contents: SnapshotReader::new(),
-            page: None,
-            is_complete: false,
-        };
+        let mut fetch = StateFetch::new(connection, probe.slot());
         match fetch.next_chunk().await? {
             // Before its first slot a cluster is empty, and has no snapshot to send.
             ChunkReply::NoSnapshot(Slot::ZERO) if probe.slot() == Slot::ZERO => fetch.is_complete = true,
@@ -139,17 +194,26 @@ impl StateFetch {
         })
     }
 
-    async fn next_chunk(&mut self) -> Result<ChunkReply, RpcError> {
-        let request = Message::Learner(ToLearner::SnapshotFetch(self.transfer.request()));
-        let reply = self.connection.call(&request, |reply| match reply {
-            ToClient::SnapshotChunk(_) | ToClient::NoSnapshot(_) => Some(reply),
-            ToClient::Seen(QueryReply { sight: QueryResult::Part(page), .. }) => {
-                self.page = Some(page);
-                None
+    async fn next_chunk(&mut self) -> Result<ChunkReply, StateFetchError> {
+        self.connection.push(&Message::Learner(ToLearner::SnapshotFetch(self.transfer.request())));
+        let reply = self.connection.receive(STATUS_TIMEOUT, |received| match received {
+            Received::Frame(Frame::Message(reply, _)) => match reply {
+                ToClient::SnapshotChunk(_) | ToClient::NoSnapshot(_) => Some(Ok(reply)),
+                ToClient::Seen(QueryReply { sight: QueryResult::Part(page), .. }) => {
+                    self.page = Some(page);
+                    None
+                }
+                other => ignore_unrelated(&other),
+            },
+            Received::Control(control, _) => {
+                let Control::Stall(report) = *control else { return None };
+                (report.name == StallReport::UNREADABLE).then_some(Err(report.reason))
             }
-            other => ignore_unrelated(&other),
+            _ => None,
         });
-        Ok(self.transfer.on_reply(reply.await?))
+
+        let reply = reply.await?.map_err(StateFetchError::Unreadable)?;
+        Ok(self.transfer.on_reply(reply))
     }
 
     fn read(&mut self, reply: ChunkReply) -> Result<(), StateFetchError> {

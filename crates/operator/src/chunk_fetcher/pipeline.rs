@@ -6,11 +6,12 @@
 //! after its timeout is still used.
 
 use std::collections::VecDeque;
+use std::io;
 use std::time::Duration;
 
-use synod_link::{Frame, Received};
+use synod_link::{Frame, LinkError, Received};
 use synod_protocol::message::{Message, ToClient};
-use synod_protocol::{Cluster, Control, MAX_VALUE_BYTES};
+use synod_protocol::{Cluster, Control, MAX_VALUE_BYTES, StallReport};
 
 use crate::rpc::{Connection, RpcError};
 
@@ -35,7 +36,7 @@ pub(crate) struct Pipeline {
     /// Timeouts since the last reply.
     timeouts: u32,
     /// Why the learner has put a request off, until it sends a chunk.
-    notice: Option<String>,
+    notice: Option<StallReport>,
 }
 
 impl Pipeline {
@@ -52,8 +53,8 @@ impl Pipeline {
         &mut self.connection
     }
 
-    pub(super) fn notice(&self) -> Option<&str> {
-        self.notice.as_deref()
+    pub(super) fn notice(&self) -> Option<&StallReport> {
+        self.notice.as_ref()
     }
 
     /// Whether the last request has timed out, but its reply may still come.
@@ -120,7 +121,7 @@ impl Pipeline {
                 )) => Some(Ok(reply)),
                 Received::Control(control, _) => {
                     if let Control::Stall(report) = *control {
-                        Some(Err(report.reason))
+                        Some(Err(report))
                     } else {
                         None
                     }
@@ -129,6 +130,12 @@ impl Pipeline {
             });
             match received.await? {
                 Ok(reply) => return Ok(reply),
+                Err(notice) if notice.name == StallReport::UNREADABLE => {
+                    // No reply follows, so the count of due replies is wrong from here on.
+                    let error = io::Error::other(notice.reason.clone());
+                    self.notice = Some(notice);
+                    return Err(LinkError::from(error).into());
+                }
                 Err(notice) => self.notice = Some(notice),
             }
         }

@@ -5,6 +5,8 @@ use std::fmt::{self, Formatter};
 
 use synod_protocol::scrub::ScrubReport;
 
+const REPAIRED: &str = "repaired, so check the disk";
+
 /// `now_s` is the time in seconds since 1970.
 pub(super) fn write(
     f: &mut Formatter<'_>,
@@ -33,9 +35,10 @@ pub(super) fn write(
 fn describe(report: &ScrubReport) -> String {
     match &report.last {
         _ if !report.unrepaired.is_empty() => "corrupt".into(),
+        None if report.found_total > 0 => REPAIRED.into(),
         None => "no result yet".into(),
         Some(last) if !last.unchecked.is_empty() => format!("couldn't read {}", last.unchecked[0]),
-        Some(last) if !last.corrupt.is_empty() => "repaired, so check the disk".into(),
+        Some(last) if !last.corrupt.is_empty() => REPAIRED.into(),
         Some(_) => "intact".into(),
     }
 }

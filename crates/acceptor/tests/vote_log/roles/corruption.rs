@@ -42,6 +42,7 @@ fn i12_a_corrupt_chosen_vote_is_withheld_until_truncation_drops_it() {
     assert_eq!(world.fetch_from(1), Some(vec![value(1, 40), value(2, 40)]));
     assert_eq!(world.fetch_from(3), None);
     assert_eq!(world.fetch_from(4), Some(vec![value(4, 40)]));
+    assert_eq!(world.vote_log.take_corrupt_files(&mut world.role), [name.as_str()], "it isn't reported");
 
     world.accepted(accept(1, 5, 5, [6], 40));
     assert!(!world.vote_log.unrepaired(&world.role).is_empty() && !world.can_restart());

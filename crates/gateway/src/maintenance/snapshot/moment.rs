@@ -36,6 +36,12 @@ impl Moment {
                 {
                     return Err(error.into());
                 }
+                Err(StateFetchError::Unreadable(why)) => {
+                    let text = format!(
+                        "this member can't save a snapshot: {why}, and no other learner can stand in; `synod status` says what to do"
+                    );
+                    return Err(EtcdError::Other(Status::data_loss(text)));
+                }
                 Err(error) if began.elapsed() >= TIMEOUT => {
                     let text =
                         format!("this member can't save a snapshot ({error}); try again, or ask another one");

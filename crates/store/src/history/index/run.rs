@@ -141,14 +141,23 @@ impl Run {
         // One read suffices unless the block ends with a long key.
         let rest = self.bytes as usize - offset;
         let guess = if offset == self.directory { rest } else { rest.min(BLOCK_BYTES.get() + 512) };
-        let mut block = store?.read_index(number, offset..offset + guess)?;
-        let length = Some(block_bytes(&block)).filter(|length| (HEADER_BYTES..=rest).contains(length))?;
+        let store = store?;
+        let mut block = store.read_index(number, offset..offset + guess)?;
+        let length = block_bytes(&block);
+        if !(HEADER_BYTES..=rest).contains(&length) {
+            store.on_corrupt_index(number);
+            return None;
+        }
         if length > guess {
-            block = store?.read_index(number, offset..offset + length)?;
+            block = store.read_index(number, offset..offset + length)?;
         }
 
         let entries = block.slice(HEADER_BYTES..length);
-        ((&block[8..]).get_u64_le() == checksum(&entries)).then_some(entries)
+        if (&block[8..]).get_u64_le() != checksum(&entries) {
+            store.on_corrupt_index(number);
+            return None;
+        }
+        Some(entries)
     }
 }
 
