@@ -23,7 +23,9 @@ impl<T> Session<T> {
     /// to the first one that is up, and hangs up on the others.
     pub fn on_link_up(&mut self, node: NodeId, now: Duration) {
         self.compactions.remove(&node);
-        self.router.on_link_up(node, self.actor.as_ref(), now, &mut self.effects);
+        if let Some(failover) = self.router.on_link_up(node, self.actor.as_ref(), now, &mut self.effects) {
+            self.fail_over(failover, now);
+        }
     }
 
     /// Reports the peer's reply to the keepalive of an [`Effect::Ask`](super::Effect::Ask).

@@ -129,28 +129,45 @@ impl Router {
     }
 
     /// Takes a new connection into use, unless it leads to a second learner that no latency probe
-    /// needs. A learner first learns whose permissions apply.
+    /// needs. A learner first learns whose permissions apply. Returns what must be sent again if
+    /// the new learner replaces an attached one that is failing.
     pub(super) fn on_link_up<T>(
         &mut self,
         node: NodeId,
         actor: Option<&Actor>,
         now: Duration,
         effects: &mut Effects<T>,
-    ) {
-        let NodeId::Learner(learner) = node else { return self.links.on_up(node) };
-        let is_second = self.connected_learner().is_some_and(|attached| attached != learner);
-        if is_second && !self.latency_probe.is_rival(learner) {
-            return self.hang_up(node, effects);
+    ) -> Option<Failover> {
+        let NodeId::Learner(learner) = node else {
+            self.links.on_up(node);
+            return None;
+        };
+
+        let mut failover = None;
+        match self.connected_learner().filter(|attached| *attached != learner) {
+            None => {
+                self.learner.on_connected(now);
+                self.latency_probe.on_attached(now);
+            }
+            Some(attached) if self.learner.gives_way_to(learner, &self.links, now) => {
+                self.hang_up(attached.into(), effects);
+                self.learner.give_way_to(learner, now);
+                self.latency_probe.on_attached(now);
+                let disconnected = Some(attached.into());
+                failover = Some(Failover { disconnected, resend_reads: true, resend_queries: true });
+            }
+            Some(_) if self.latency_probe.is_rival(learner) => {}
+            Some(_) => {
+                self.hang_up(node, effects);
+                return None;
+            }
         }
+
         self.links.on_up(node);
         if let Some(actor) = actor {
             effects.send_to_learner(learner, ToLearner::ActsFor(actor.clone()));
         }
-        if !is_second {
-            // The time that it took to connect doesn't count against the learner.
-            self.learner.restart_timeout(now);
-            self.latency_probe.on_attached(now);
-        }
+        failover
     }
 
     pub(super) fn on_link_down(

@@ -2,6 +2,7 @@
 //! repeats and reorders messages.
 
 mod congestion;
+mod distant_learner;
 mod frugality;
 mod latency_probe;
 #[path = "../../tests/support/machine.rs"]
@@ -58,6 +59,8 @@ struct Harness {
     /// Nodes that refuse the client's cluster file.
     mismatched: BTreeSet<NodeId>,
     sent: Vec<(NodeId, Message)>,
+    /// The slow nodes that were dialed.
+    dialed: Vec<NodeId>,
     hung_up: Vec<NodeId>,
     ended: Vec<(u32, CallResult)>,
 }
@@ -80,6 +83,7 @@ impl Harness {
             slow: BTreeSet::new(),
             mismatched: BTreeSet::new(),
             sent: Vec::new(),
+            dialed: Vec::new(),
             hung_up: Vec::new(),
             ended: Vec::new(),
         }
@@ -124,7 +128,7 @@ impl Harness {
                     Effect::Dial(node) if self.dead.contains(&node) => {
                         self.session.on_link_down(node, "refused".into(), self.now);
                     }
-                    Effect::Dial(node) if self.slow.contains(&node) => {}
+                    Effect::Dial(node) if self.slow.contains(&node) => self.dialed.push(node),
                     Effect::Dial(node) if self.mismatched.contains(&node) => {
                         self.session.on_mismatch(node, "another file".into());
                         self.session.on_link_down(node, "refused".into(), self.now);

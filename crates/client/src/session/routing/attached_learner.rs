@@ -5,7 +5,7 @@
 //! comes, or only Busy. All learners have the same replies to writes, so a failover costs one
 //! `Attach` and loses none of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use synod_protocol::command::SessionId;
@@ -31,6 +31,15 @@ pub(super) enum Attachment {
     Session(SessionId),
 }
 
+/// The last time that the client gave up on a learner to which it was connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FailedTurn {
+    ended_at: Duration,
+    /// Whether the learner was answering some requests while it starved others. If so, a reply
+    /// doesn't show that it has recovered.
+    was_replying: bool,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AttachedLearner {
     learners: Vec<LearnerId>,
@@ -49,6 +58,10 @@ pub(super) struct AttachedLearner {
     abandoned: BTreeSet<LearnerId>,
     /// When the last of them was.
     abandoned_at: Duration,
+    /// The last failed turn of each learner that has had one.
+    failed_turns: BTreeMap<LearnerId, FailedTurn>,
+    /// When the client last connected to a learner in order to attach to it.
+    connected_at: Duration,
 }
 
 impl AttachedLearner {
@@ -63,6 +76,8 @@ impl AttachedLearner {
             is_joining: false,
             abandoned: BTreeSet::new(),
             abandoned_at: Duration::ZERO,
+            failed_turns: BTreeMap::new(),
+            connected_at: Duration::ZERO,
         }
     }
 
@@ -70,6 +85,7 @@ impl AttachedLearner {
     pub(super) fn reconfigure(&mut self, learners: Vec<LearnerId>) {
         let current = self.current();
         self.index = learners.iter().position(|learner| Some(*learner) == current).unwrap_or_default();
+        self.failed_turns.retain(|learner, _| learners.contains(learner));
         self.learners = learners;
     }
 
@@ -124,6 +140,42 @@ impl AttachedLearner {
             }
         }
         None
+    }
+
+    /// Restarts the timeout for a new connection: the time of the dial doesn't count against the
+    /// learner.
+    pub(super) fn on_connected(&mut self, now: Duration) {
+        self.connected_at = now;
+        self.restart_timeout(now);
+    }
+
+    /// Whether the attached learner must give way to `late`, whose dial has just succeeded (I26).
+    ///
+    /// The client doesn't wait for a slow dial indefinitely, but returns to a learner that has
+    /// failed before. If it then closed the late connection, a nearby learner that serves nothing
+    /// would keep it from a distant one forever. So the late learner gets a turn, unless the
+    /// attached learner has recovered, or the late one has failed more recently.
+    pub(super) fn gives_way_to(&self, late: LearnerId, links: &Links, now: Duration) -> bool {
+        let Some(turn) = self.current().and_then(|current| self.failed_turns.get(&current)) else {
+            return false;
+        };
+
+        let may_be_starving = turn.was_replying && now < self.abandoned_at + PROBATION;
+        let has_recovered = self.timeouts == 0 && !may_be_starving;
+        let was_overdue = links.has_dialed_for(late, MIN_TIMEOUT, self.connected_at);
+        let is_next = self.failed_turns.get(&late).is_none_or(|other| other.ended_at < turn.ended_at);
+        !has_recovered && was_overdue && is_next && self.learners.contains(&late)
+    }
+
+    /// Leaves the attached learner for `late`, whose connection has just come up.
+    pub(super) fn give_way_to(&mut self, late: LearnerId, now: Duration) {
+        self.index = self.learners.iter().position(|known| *known == late).unwrap_or(self.index);
+        self.is_joining = false;
+        self.detach();
+        self.connected_at = now;
+
+        // A learner that is slow to connect is far away, so its first reply is slow too.
+        self.postpone_timeout(now + LONGEST_DIAL);
     }
 
     /// A learner reports that it is still joining the cluster.
@@ -184,10 +236,17 @@ impl AttachedLearner {
     /// time.
     pub(super) fn abandon(&mut self, links: &Links, now: Duration) -> Option<LearnerId> {
         let previous = self.current();
-        let patience = if previous.is_some_and(|it| links.is_up(it)) { MIN_TIMEOUT } else { LONGEST_DIAL };
+        let connected = previous.filter(|it| links.is_up(*it));
+        if let Some(learner) = connected {
+            let is_silent = self.deadline(|| Duration::ZERO).is_some_and(|deadline| now >= deadline);
+            self.failed_turns.insert(learner, FailedTurn { ended_at: now, was_replying: !is_silent });
+        }
+
+        let patience = if connected.is_some() { MIN_TIMEOUT } else { LONGEST_DIAL };
         self.abandoned.extend(self.learners.iter().filter(|it| links.has_dialed_for(**it, patience, now)));
         self.abandoned.extend(previous);
         self.abandoned_at = now;
+
         self.timeouts += 1;
         self.waiting_since = Some(now);
         self.rotate();
