@@ -104,7 +104,7 @@ impl Intake {
     /// Refuses all proposals of which no command has a slot.
     pub(crate) fn refuse_all(&mut self, pipeline: &mut Pipeline, reason: ProposeRefusal, effects: &mut Out) {
         self.renewals = DelayedRenewals::default();
-        self.write_stall = WriteStall::default();
+        self.write_stall.on_interrupted();
         for (from, tag) in pipeline.drain_queue().into_iter().chain(self.fair_queue.drain()) {
             refuse(from, tag, reason, effects);
         }

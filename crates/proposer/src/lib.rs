@@ -272,6 +272,7 @@ impl Proposer {
         }
         let leader = Box::new(Leader::new(ballot, result, &self.config.tuning));
         leader.log_elected();
+        self.intake.write_stall.on_elected(ballot, self.config.tuning.times);
         self.lead(leader, effects);
     }
 
@@ -352,7 +353,10 @@ impl Proposer {
                 // The more the acceptors know to be chosen, the less the successor proposes again.
                 self.heartbeat(effects);
             }
-            (Action::Campaign, _) => self.campaign(Rerun::NONE, effects),
+            (Action::Campaign, _) => {
+                self.campaign(Rerun::NONE, effects);
+                self.intake.write_stall.on_handover(self.election.highest_ballot());
+            }
             (Action::Abdicate, _) => {
                 // Its trickle would pass for a sign of life, and fill the link for nothing.
                 self.rosters().acceptors().into_iter().for_each(|acceptor| effects.hang_up(acceptor));

@@ -6,10 +6,11 @@
 //! Disks that are known to be slow get more time before a stall is reported, because otherwise
 //! abandoned leases would never expire on them. The leader may step down first, and refuse the
 //! renewals in its queue. So on slow disks, expiries wait briefly whenever a leadership begins or
-//! resumes, and the holders' retries come first.
+//! resumes, and the holders' retries come first. An election may also lose renewals that were in
+//! flight, without a refusal. Expiries then wait until the holders have timed out and retried.
 
 use synod_protocol::transport::timeouts::Timeouts;
-use synod_protocol::{Control, Slot};
+use synod_protocol::{Ballot, Control, Slot};
 
 use crate::leader::Leader;
 use crate::subscribers::Subscribers;
@@ -19,6 +20,11 @@ use crate::timer::Out;
 const STALL_MS: u64 = 400;
 /// The time that a holder has to repeat a refused renewal.
 const RETRY_MS: u64 = 1_000;
+/// The time that a holder has to repeat a lost renewal, without round trips and slow syncs. A
+/// client times out after at most 1.25 s, and must then find the new leader.
+const RESEND_MS: u64 = 2_000;
+/// The round trips that are added to `RESEND_MS`: five in the client's timeout, and one to resend.
+const RESEND_ROUND_TRIPS: u64 = 6;
 
 /// The state of one leadership since it began or resumed. The leader's quorum checks are its clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -29,9 +35,36 @@ pub(crate) struct WriteStall {
     waiting: Option<Slot>,
     /// For how long that has been unchanged.
     waited_ms: u64,
+    /// How much longer expiries wait for the renewals that the election may have lost.
+    resend_wait_ms: u64,
+    /// The ballot with which this proposer is taking over in a handover.
+    handover: Option<Ballot>,
 }
 
 impl WriteStall {
+    /// Records that this proposer campaigns with `ballot` at the request of the leader.
+    pub(crate) fn on_handover(&mut self, ballot: Ballot) {
+        self.handover = Some(ballot);
+    }
+
+    /// Starts the wait for lost renewals, if disks are slow (I27). Its length is fixed here, as the
+    /// clients' timeouts were when they sent the renewals, so it holds even if the disks recover.
+    pub(crate) fn on_elected(&mut self, ballot: Ballot, times: Timeouts) {
+        // In a handover, the previous leader finishes its slots in flight. Waiting anyway would let
+        // frequent handovers keep abandoned leases alive.
+        let is_handover = self.handover.take() == Some(ballot);
+
+        let disk_delay_ms = times.disk_delay_ms();
+        let resend_ms = RESEND_MS + RESEND_ROUND_TRIPS * times.farthest_round_trip_ms() + disk_delay_ms;
+        self.resend_wait_ms = if disk_delay_ms > 0 && !is_handover { resend_ms } else { 0 };
+    }
+
+    /// Resets the state when the leader stops accepting proposals. The wait for lost renewals
+    /// continues if the leadership resumes.
+    pub(crate) fn on_interrupted(&mut self) {
+        *self = WriteStall { resend_wait_ms: self.resend_wait_ms, ..WriteStall::default() };
+    }
+
     /// Tells the learners if writes are stalled.
     pub(crate) fn on_check(
         &mut self,
@@ -41,6 +74,7 @@ impl WriteStall {
         effects: &mut Out,
     ) {
         self.led_ms += leader.check_ms();
+        self.resend_wait_ms = self.resend_wait_ms.saturating_sub(leader.check_ms());
 
         // A large value on a narrow link makes progress, although no slot is chosen.
         let chosen = leader.pipeline.chosen();
@@ -55,8 +89,8 @@ impl WriteStall {
         }
     }
 
-    /// Whether holders may still be repeating renewals that were refused during a stall.
+    /// Whether holders may still be repeating renewals that were refused or lost during a stall.
     pub(crate) fn awaits_retries(&self, times: Timeouts) -> bool {
-        self.led_ms < RETRY_MS && times.disk_delay_ms() > 0
+        self.resend_wait_ms > 0 || (self.led_ms < RETRY_MS && times.disk_delay_ms() > 0)
     }
 }

@@ -221,6 +221,43 @@ fn d24_on_slow_disks_a_new_leader_lets_retried_renewals_precede_expiries() {
 }
 
 #[test]
+fn i27_on_slow_disks_expiries_wait_until_a_renewal_that_the_election_lost_is_resent() {
+    let all_at = |ms| RoundTrips { quorum_ms: ms, farthest_ms: ms };
+    let first_expiry_ms = |trip_ms, sync_ms| {
+        let (mut world, ballot) = proposer_with(tuning(), 3).preparing(Ballot::NONE);
+        world.proposer.on_times(Timeouts::on_disks(250, all_at(trip_ms), all_at(sync_ms)));
+        world.message(acceptor(1), promise(ballot, 0, &[]));
+        world.message(acceptor(2), promise(ballot, 0, &[]));
+
+        // The disks recover, which doesn't shorten a timeout that a client has already started.
+        world.proposer.on_times(Timeouts::new(250, all_at(trip_ms)));
+        let mut led_ms = 0;
+        loop {
+            let mut batch = BatchBuilder::default();
+            batch.push(&Command::Lapse { lease: LeaseId(1.try_into().unwrap()), renewed: Slot(1) });
+            let expiry = ToProposer::Propose(Propose { tag: 1, commands: batch.finish().0 });
+            if taken(world.message(L1, expiry)) > 0 {
+                return led_ms;
+            }
+            assert!(led_ms < 20_000, "abandoned leases never expire");
+
+            world.message(acceptor(1), accepted(ballot, &[], 0));
+            world.message(acceptor(2), accepted(ballot, &[], 0));
+            let Phase::Leading(leader) = &world.proposer.phase else { panic!("not leading") };
+            led_ms += leader.check_ms();
+            world.timer(Timer::Check);
+        }
+    };
+
+    assert_eq!(first_expiry_ms(0, 0), 0, "quick disks delay no expiry");
+    for (trip_ms, sync_ms) in [(0, 200), (0, 2_000), (900, 2_000)] {
+        let client_timeout_ms = (1_000 + 4 * trip_ms) * 5 / 4 + 2 * sync_ms;
+        let waited_ms = first_expiry_ms(trip_ms, sync_ms);
+        assert!(waited_ms > client_timeout_ms + trip_ms, "I27: an expiry is accepted after {waited_ms} ms");
+    }
+}
+
+#[test]
 fn i27_a_successful_retry_shortens_the_wait_for_a_refused_renewal() {
     let lease = LeaseId(1.try_into().unwrap());
     let leases = encode_lease_ids(&[lease]);

@@ -1,5 +1,6 @@
 //! Handovers: their steps, and when a leader gives way by itself.
 
+use synod_protocol::transport::timeouts::RoundTrips;
 use synod_protocol::{Fitness, Location, MoveReply};
 
 use super::*;
@@ -164,6 +165,27 @@ fn a_successor_holds_proposals_through_phase_1_and_campaigns_once() {
     let ballot = world.proposer.election.highest_ballot();
     world.message(acceptor(1), promise(ballot, 0, &[]));
     assert_eq!(accepts(&world.message(acceptor(2), promise(ballot, 0, &[])), acceptor(1)), [1]);
+}
+
+#[test]
+fn i27_a_successor_on_slow_disks_does_not_wait_for_lost_renewals() {
+    let mut world = three_proposers().following();
+    let syncs = RoundTrips { quorum_ms: 2_000, farthest_ms: 2_000 };
+    world.proposer.on_times(Timeouts::on_disks(250, RoundTrips::default(), syncs));
+    world.note(P2, HandoverNote::TakeOver { ballot: THEIRS, delay_ms: 0 });
+
+    // The successor stops holding proposals before the slow disks have promised.
+    world.fire(TIMEOUT);
+    let ballot = world.proposer.election.highest_ballot();
+    (1..=2).for_each(|id| drop(world.message(acceptor(id), promise(ballot, 0, &[]))));
+    assert!(matches!(world.proposer.phase, Phase::Leading(_)));
+
+    for _ in 0..3 {
+        (1..=2).for_each(|id| drop(world.message(acceptor(id), accepted(ballot, &[], 0))));
+        world.timer(Timer::Check);
+    }
+    let waits = world.proposer.intake.write_stall.awaits_retries(world.proposer.config.tuning.times);
+    assert!(!waits, "I27: frequent handovers would keep an abandoned lease alive");
 }
 
 /// Found by the simulator, with seed 99902862.

@@ -183,10 +183,15 @@ impl Timeouts {
         self.resend_ms.saturating_sub(self.subscribe_ms + quorum_ms)
     }
 
+    /// The round-trip time to the slowest peer.
+    pub fn farthest_round_trip_ms(&self) -> u64 {
+        self.catch_up_ms.saturating_sub(self.heartbeat_ms)
+    }
+
     /// How long anybody but a leader may take for a step: a successor, a new member, a learner.
     /// Giving up on them costs no election.
     pub fn patience_ms(&self) -> u64 {
-        let farthest_ms = self.catch_up_ms.saturating_sub(self.heartbeat_ms);
+        let farthest_ms = self.farthest_round_trip_ms();
         self.election_timeout_ms.min(MAX_PACE_MS + 2 * farthest_ms + self.disk_delay_ms())
     }
 
