@@ -21,6 +21,8 @@ const SEEDS: u64 = 100;
 const MANY_SEEDS: u64 = 1_000;
 /// They run too, for a path that only about one seed in a thousand takes.
 const RARE_SEEDS: std::ops::Range<u64> = 1_951..1_976;
+/// Seeds that have found a bug which the seeds above miss.
+const REGRESSION_SEEDS: [u64; 2] = [20_270_104_158, 20_270_107_941];
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect(name))
@@ -50,6 +52,13 @@ fn s1_to_s12_every_promise_is_kept_whatever_the_seed() {
         let mut missing = summary.coverage.unseen();
         missing.retain(|path| rare.coverage.unseen().contains(path));
         assert!(missing.is_empty(), "never seen in {seeds} seeds: {missing:?}");
+    }
+}
+
+#[test]
+fn seeds_that_have_found_a_bug_pass() {
+    for seed in REGRESSION_SEEDS {
+        assert_eq!(run(&Plan::draw(seed), None).violation, None, "seed {seed}");
     }
 }
 
