@@ -1,13 +1,16 @@
-//! Detects a write stall: the leader still sends heartbeats, but no quorum votes (D24).
+//! Keeps a write stall from expiring leases whose holders are trying to renew them (D24). In a
+//! write stall, the leader still sends heartbeats, but gets no quorum of votes.
 //!
-//! Learners count time against leases while they hear a leader, and a leader without a quorum
-//! steps down only after one or two election timeouts. So the leader reports a stall to them.
+//! Learners count time against leases while they receive heartbeats, and a leader without a quorum
+//! steps down only after one or two election timeouts. The leader therefore reports a stall to the
+//! learners, which stop counting.
 //!
-//! Disks that are known to be slow get more time before a stall is reported, because otherwise
-//! abandoned leases would never expire on them. The leader may step down first, and refuse the
-//! renewals in its queue. So on slow disks, expiries wait briefly whenever a leadership begins or
-//! resumes, and the holders' retries come first. An election may also lose renewals that were in
-//! flight, without a refusal. Expiries then wait until the holders have timed out and retried.
+//! If the disks are known to be slow, a stall is reported later, because otherwise abandoned leases
+//! would never expire. A lease may then run out of time, and the leader may step down and refuse
+//! the queued renewal. On slow disks, expiries are therefore dropped for a short time whenever a
+//! leadership begins or resumes, so that the holders can retry first. An election may also lose
+//! renewals that were in flight, without a refusal. Expiries are then dropped until the holders
+//! have had time to resend them.
 
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{Ballot, Control, Slot};
@@ -18,7 +21,7 @@ use crate::timer::Out;
 
 /// How much longer than usual a slot must wait for its votes to count as a stall.
 const STALL_MS: u64 = 400;
-/// The time that a holder has to repeat a refused renewal.
+/// The time that a lease holder is given to retry a refused renewal.
 const RETRY_MS: u64 = 1_000;
 /// The time that a holder has to repeat a lost renewal, without round trips and slow syncs. A
 /// client times out after at most 1.25 s, and must then find the new leader.
@@ -26,14 +29,15 @@ const RESEND_MS: u64 = 2_000;
 /// The round trips that are added to `RESEND_MS`: five in the client's timeout, and one to resend.
 const RESEND_ROUND_TRIPS: u64 = 6;
 
-/// The state of one leadership since it began or resumed. The leader's quorum checks are its clock.
+/// The stall detection and expiry delays of a leader. Time is counted in the leader's periodic
+/// quorum checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct WriteStall {
-    /// For how long this proposer has led.
+    /// The time since this leadership began or resumed.
     led_ms: u64,
-    /// The first slot that waited for votes at the last check.
+    /// The first slot that was waiting for votes at the last check.
     waiting: Option<Slot>,
-    /// For how long that has been unchanged.
+    /// The time for which `waiting` has been unchanged.
     waited_ms: u64,
     /// How much longer expiries wait for the renewals that the election may have lost.
     resend_wait_ms: u64,
@@ -65,7 +69,7 @@ impl WriteStall {
         *self = WriteStall { resend_wait_ms: self.resend_wait_ms, ..WriteStall::default() };
     }
 
-    /// Tells the learners if writes are stalled.
+    /// Advances the time by one quorum check, and notifies the learners if writes are stalled.
     pub(crate) fn on_check(
         &mut self,
         leader: &Leader,
@@ -76,7 +80,7 @@ impl WriteStall {
         self.led_ms += leader.check_ms();
         self.resend_wait_ms = self.resend_wait_ms.saturating_sub(leader.check_ms());
 
-        // A large value on a narrow link makes progress, although no slot is chosen.
+        // The transfer of a large value over a slow link is no stall, although no slot is chosen.
         let chosen = leader.pipeline.chosen();
         let waiting = (leader.pipeline.in_flight() > 0 && !leader.awaits_transfer()).then(|| chosen.next());
         self.waited_ms = if waiting == self.waiting { self.waited_ms + leader.check_ms() } else { 0 };

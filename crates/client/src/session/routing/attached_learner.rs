@@ -1,9 +1,9 @@
-//! The attached learner: the one learner from which the client reads and gets its replies. If it is
-//! disconnected or times out, the client fails over to the next one, round-robin.
+//! Chooses the attached learner, from which the client reads and receives its replies. If that
+//! learner disconnects or times out, the client fails over to the next learner, round-robin.
 //!
-//! A client can't tell whether a learner is behind, partitioned or paused: in each case no reply
-//! comes, or only Busy. All learners have the same replies to writes, so a failover costs one
-//! `Attach` and loses none of them.
+//! A client can't tell whether a learner is lagging, partitioned or paused: in each case it gets no
+//! reply, or only `Busy`. All learners produce the same replies to writes, so a failover costs one
+//! `Attach` message and loses no reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,20 +13,20 @@ use synod_protocol::{Backoff, LearnerId, NodeId};
 
 use super::links::{Availability, LONGEST_DIAL, Links};
 
-/// How long the client waits for a silent learner. It doubles with each timeout in a row.
+/// The initial timeout for a silent learner. It doubles with each consecutive timeout.
 const MIN_TIMEOUT: Duration = Duration::from_millis(300);
-/// The limit of that doubling.
+/// The upper limit of the doubled timeout.
 const MAX_TIMEOUT: Duration = Duration::from_millis(2_400);
-/// A learner may answer some requests and starve others. It is trusted once it has served for this
-/// long, which is more than it takes to notice that.
+/// How long after a failover the client remembers which learners it has abandoned. A learner may
+/// answer some requests and starve others, and detecting that takes less than this time.
 const PROBATION: Duration = Duration::from_secs(6);
 /// The timeout is this many times shorter for a learner that reports that it is still joining.
 const JOINING_DIVISOR: u32 = 32;
 
-/// Whose replies the learner has been asked to send.
+/// The session whose replies the learner has been asked to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attachment {
-    /// Those of the session that will be opened under this nonce.
+    /// The session that is being opened with this nonce.
     Nonce(u128),
     Session(SessionId),
 }
@@ -45,18 +45,18 @@ pub(super) struct AttachedLearner {
     learners: Vec<LearnerId>,
     /// The index of the attached learner in `learners`.
     index: usize,
-    /// What the learner is known to have attached. Only `attach` and `detach` change it.
+    /// The attachment that the learner is known to have. Only `attach` and `detach` change it.
     attachment: Option<Attachment>,
-    /// Since when the client has been waiting without any reply.
+    /// The start of the current timeout, or `None` if the client isn't waiting for a reply.
     waiting_since: Option<Duration>,
-    /// How many learners in a row were abandoned without a reply in between.
+    /// The number of failovers since the last reply.
     timeouts: u32,
     /// Whether the attached learner has reported that it is joining, and sent no reply since.
     is_joining: bool,
-    /// The learners that were abandoned since one last served for long. They are tried again only
-    /// after the others: one that is near but far behind would always be the first to connect.
+    /// The recently abandoned learners, which are dialed again only after all others. Otherwise a
+    /// nearby learner that lags far behind would always be the first to connect.
     abandoned: BTreeSet<LearnerId>,
-    /// When the last of them was.
+    /// The time when a learner was last abandoned.
     abandoned_at: Duration,
     /// The last failed turn of each learner that has had one.
     failed_turns: BTreeMap<LearnerId, FailedTurn>,
@@ -93,7 +93,7 @@ impl AttachedLearner {
         &self.learners
     }
 
-    /// When a learner has last timed out, unless one has replied since.
+    /// The time of the last learner timeout, or `None` if a learner has replied since.
     pub(super) fn timed_out_at(&self) -> Option<Duration> {
         (self.timeouts > 0).then_some(self.abandoned_at)
     }
@@ -106,7 +106,7 @@ impl AttachedLearner {
         self.current().map(NodeId::from) == Some(node)
     }
 
-    /// Records that the learner has this attachment. Returns whether that is new.
+    /// Records the learner's attachment. Returns whether the attachment has changed.
     pub(super) fn attach(&mut self, attachment: Attachment) -> bool {
         let is_new = self.attachment != Some(attachment);
         if is_new {
@@ -119,7 +119,7 @@ impl AttachedLearner {
         self.attachment = None;
     }
 
-    /// Rotates past the learners that can't be reached. Returns a learner if it must be dialed.
+    /// Skips the learners that are unreachable or abandoned, and returns a learner to dial, if any.
     pub(super) fn next_to_dial(&mut self, links: &Links, now: Duration) -> Option<LearnerId> {
         let is_candidate = |learner: &LearnerId| {
             !self.abandoned.contains(learner)
@@ -178,12 +178,12 @@ impl AttachedLearner {
         self.postpone_timeout(now + LONGEST_DIAL);
     }
 
-    /// A learner reports that it is still joining the cluster.
+    /// Handles a learner's report that it is still joining the cluster.
     pub(super) fn on_joining(&mut self, from: NodeId) {
         self.is_joining |= self.is(from) && self.learners.len() > 1;
     }
 
-    /// A reply has come, which resets the timeout and its backoff.
+    /// Resets the timeout and its backoff after a reply.
     pub(super) fn on_progress(&mut self, now: Duration) {
         (self.timeouts, self.is_joining) = (0, false);
         if !self.abandoned.is_empty() && now >= self.abandoned_at + PROBATION {
@@ -199,7 +199,7 @@ impl AttachedLearner {
         }
     }
 
-    /// The learner's replies are delayed, so the timeout, if it is running, begins only at `until`.
+    /// Restarts a running timeout from `until`, because the learner's replies are delayed.
     pub(super) fn postpone_timeout(&mut self, until: Duration) {
         self.restart_timeout(until);
     }
@@ -217,7 +217,8 @@ impl AttachedLearner {
         self.waiting_since = is_awaiting.then(|| self.waiting_since.unwrap_or(now));
     }
 
-    /// When the learner times out. `reply_timeout` is how long a reply may take.
+    /// The time at which the learner times out. `reply_timeout` estimates how long a reply may
+    /// take.
     pub(super) fn deadline(&self, reply_timeout: impl FnOnce() -> Duration) -> Option<Duration> {
         let (since, timeout) = (self.waiting_since?, self.backoff());
         Some(since + if self.is_joining { timeout / JOINING_DIVISOR } else { timeout.max(reply_timeout()) })
@@ -228,12 +229,12 @@ impl AttachedLearner {
         Backoff::new(MIN_TIMEOUT, MAX_TIMEOUT).delay(self.timeouts)
     }
 
-    /// Gives up on the attached learner. Returns it, unless it is the only learner.
+    /// Gives up on the attached learner, and returns it unless it is the only learner.
     ///
-    /// Learners whose dials have hung all the while that it was connected are abandoned too. They
-    /// may be cut off, and waiting for them would keep the client from those that were only silent
-    /// during an election, or that still serve stale reads. Without any connection, dials get more
-    /// time.
+    /// Learners whose dials have been pending for `MIN_TIMEOUT` are abandoned too, because they may
+    /// be partitioned. Waiting for them would keep the client from learners that were silent only
+    /// during an election, or that still serve stale reads. If the attached learner isn't connected
+    /// either, the limit is `LONGEST_DIAL`.
     pub(super) fn abandon(&mut self, links: &Links, now: Duration) -> Option<LearnerId> {
         let previous = self.current();
         let connected = previous.filter(|it| links.is_up(*it));

@@ -1,57 +1,60 @@
-//! Latency probes: how a client finds a learner that is clearly quicker than the attached one.
+//! Latency probes, with which a client finds a learner that is clearly faster than its attached
+//! learner. This is a state machine without I/O.
 //!
-//! A learner that is short of CPU or far away still answers, so it never times out. A client that
-//! makes calls therefore times a read barrier at its learner every few seconds. If that takes long
-//! enough for another to be clearly quicker, it connects to the others, and sends all of them the
-//! same barrier in several rounds. A learner that is quicker in nearly all rounds takes over. A
-//! barrier is a whole linearizable read, so a learner that is near but behind never wins.
+//! A learner that is overloaded or far away still answers, so it never times out. An active client
+//! therefore times a read barrier at its learner every few seconds. If the barrier is so slow that
+//! another learner could be clearly faster, the client connects to the other learners, called
+//! *rivals*. It then sends the same barrier to all learners in several rounds, and moves to a rival
+//! that is faster in nearly all rounds. A barrier is a complete linearizable read, so a nearby
+//! learner that lags never wins.
 //!
-//! Latency probes back off while they find nothing. They also back off while each leads to a move,
-//! since it is then the client's own load that slows its learner. This is a pure state machine.
+//! Probes back off while they find no faster learner. They also back off while every probe leads to
+//! a move, because the client's own load is then what slows its learner.
 //!
-//! A client with a [home](super::frugality) probes only while it is away. Its home is then the only
-//! rival, and wins unless it is much slower.
+//! A client with a [home](super::frugality), which is a learner in its own process, probes only
+//! while it is attached to another learner. The home is then the only rival, and wins unless it is
+//! much slower.
 
 use std::time::Duration;
 
 use synod_protocol::random::Random;
 use synod_protocol::{Backoff, LearnerId};
 
-/// The time between two latency probes, while they find no quicker learner.
+/// The interval between latency probes while they find no faster learner.
 const INTERVAL: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(8));
-/// The time between two latency probes, while each finds one.
+/// The interval between latency probes while each of them finds a faster learner.
 const HOLD_DOWN: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(256));
-/// The range of the random pause before a round, so that rounds don't fall in step with a learner
-/// that runs in bursts.
+/// The range of the random pause before a round. It keeps the rounds from synchronizing with a
+/// learner that runs in bursts.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(80));
 /// How long a round waits for the attached learner.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
-/// A learner is clearly quicker if it saves a quarter of the latency, and this much more.
+/// A rival wins a round if it saves a quarter of the latency plus this margin.
 const MARGIN: Duration = Duration::from_millis(4);
-/// By how much a home may be slower, and still win.
+/// The home learner wins a round even if it is slower by up to this much.
 const HOME_ADVANTAGE: Duration = Duration::from_millis(100);
-/// The rounds that a learner must win.
+/// The number of rounds that a rival must win to become the attached learner.
 const WINS: u8 = 4;
-/// The rounds that it may lose.
+/// The number of rounds that a rival may lose without being eliminated.
 const LOSSES: u8 = 1;
-/// The ids of barriers begin here, far above those of queries.
+/// The first id of a barrier, which is far above the ids of queries.
 const FIRST_ID: u64 = 1 << 63;
 
-/// What the router must do for a latency probe.
+/// The action that the router must perform for a latency probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     /// Send the barrier with this id to the attached learner, and to the connected rivals.
     Probe(u64),
     /// Dial the rivals.
     Dial,
-    /// Hang up on the rivals, except for the winner, which becomes the attached learner.
+    /// Disconnect from the rivals, except for the winner, which becomes the attached learner.
     End(Option<LearnerId>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Rival {
     learner: LearnerId,
-    /// Whether it was sent this round's barrier, and how long its reply took.
+    /// Whether the rival was sent this round's barrier.
     is_probed: bool,
     latency: Option<Duration>,
     wins: u8,
@@ -63,26 +66,28 @@ struct Round {
     began_at: Duration,
     /// The latency of the attached learner, once it has replied.
     latency: Option<Duration>,
-    /// Its round-trip time, if a transfer has delayed its reply. The transfer would delay any other
-    /// learner's too, so the rivals must beat this instead.
+    /// The round-trip time to the attached learner, if a large transfer has delayed its reply. The
+    /// transfer would delay any other learner too, so the rivals must beat this time instead.
     round_trip: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LatencyProbe {
-    /// When [`LatencyProbe::poll`] has work next.
+    /// The time at which [`LatencyProbe::poll`] must run next.
     due: Duration,
     /// The attached learner, while a latency probe runs.
     incumbent: Option<LearnerId>,
-    /// Empty in the first round, which times only the attached learner.
+    /// The learners that are compared with the attached learner. Empty in the first round, which
+    /// times only the attached learner.
     rivals: Vec<Rival>,
     round: Option<Round>,
-    /// The rounds since the rivals were dialed.
+    /// The number of rounds since the rivals were dialed.
     rounds: u8,
     /// The id of the latest barrier.
     id: u64,
-    /// Latency probes in a row that found nothing, and that led to a move.
+    /// The number of consecutive probes that found no faster learner.
     misses: u32,
+    /// The number of consecutive probes that led to a move.
     moves: u32,
     home: Option<LearnerId>,
 }
@@ -116,7 +121,7 @@ impl LatencyProbe {
         now >= self.due
     }
 
-    /// When to poll next even if no call is made. An idle client begins no latency probe.
+    /// The time of the next step of a running probe. An idle client starts no new probe.
     #[inline]
     pub(super) fn next_wake(&self) -> Option<Duration> {
         self.incumbent.map(|_| self.due)
@@ -126,16 +131,16 @@ impl LatencyProbe {
         self.rivals.iter().map(|rival| rival.learner)
     }
 
-    /// A connection to the attached learner is up. It has won the race of dials, so the next
-    /// latency probe can wait.
+    /// Postpones the next probe after the client has connected to a learner. That learner was
+    /// usually the first to answer its dial, so it is unlikely to be slow.
     pub(super) fn on_attached(&mut self, now: Duration) {
         if self.incumbent.is_none() {
             (self.misses, self.due) = (0, now + HOLD_DOWN.delay(self.moves));
         }
     }
 
-    /// Does what is due. `attached` is the connected learner. A latency probe begins only while the
-    /// client `is_active`.
+    /// Performs the next step of a probe. `attached` is the connected learner. A new probe starts
+    /// only if the client `is_active`.
     pub(super) fn poll(
         &mut self,
         (attached, learners): (Option<LearnerId>, &[LearnerId]),
@@ -185,12 +190,13 @@ impl LatencyProbe {
             wins: 0,
             losses: 0,
         }));
-        // A rival that is quicker needs no longer than this for a few round trips of its handshake.
+        // Allow a few round trips for the handshakes, which is enough for a faster rival.
         (self.rounds, self.due) = (0, self.due + (to_beat * 3).min(ROUND_TIMEOUT));
         Some(Action::Dial)
     }
 
-    /// Counts a round, in which a rival had to reply within `to_beat`.
+    /// Scores a round, in which a rival had to reply within `to_beat`. Ends the probe if a rival
+    /// has won or all rivals are eliminated.
     fn judge(
         &mut self,
         to_beat: Duration,
@@ -223,18 +229,19 @@ impl LatencyProbe {
         Some(self.end(winner, delay, now))
     }
 
-    /// The rivals stay listed until the next latency probe, so that the router can hang up on them.
+    /// Ends the probe. The rivals stay listed until the next probe, so that the router can
+    /// disconnect from them.
     fn end(&mut self, winner: Option<LearnerId>, delay: Duration, now: Duration) -> Action {
         (self.incumbent, self.round, self.due) = (None, None, now + delay);
         Action::End(winner)
     }
 
-    /// Whether a latency probe is running, and compares `learner` with the attached one.
+    /// Whether a running probe compares `learner` with the attached learner.
     pub(super) fn is_rival(&self, learner: LearnerId) -> bool {
         self.incumbent.is_some() && self.rivals().any(|rival| rival == learner)
     }
 
-    /// This round's barrier goes to the rivals that are connected. Returns them.
+    /// Marks the connected rivals as recipients of this round's barrier, and returns them.
     pub(super) fn probe_rivals(&mut self, is_connected: impl Fn(LearnerId) -> bool) -> Vec<LearnerId> {
         self.rivals.iter_mut().for_each(|rival| rival.is_probed = is_connected(rival.learner));
         self.rivals.iter().filter(|rival| rival.is_probed).map(|rival| rival.learner).collect()
@@ -245,7 +252,8 @@ impl LatencyProbe {
         id >= FIRST_ID
     }
 
-    /// A learner has served the barrier `id`. The reply of the attached learner ends the round.
+    /// Records a learner's reply to the barrier `id`. The attached learner's reply ends the round,
+    /// after a grace period if the client has a home.
     pub(super) fn on_reply(&mut self, from: LearnerId, id: u64, now: Duration) {
         let Some(round) = self.round.as_mut().filter(|_| id == self.id) else { return };
         let latency = Some(now.saturating_sub(round.began_at));
@@ -257,7 +265,8 @@ impl LatencyProbe {
         }
     }
 
-    /// A transfer to or from the attached learner is under way, which is this far away.
+    /// Records that a transfer to or from the attached learner delays this round. `round_trip` is
+    /// the round-trip time to that learner.
     pub(super) fn on_transfer(&mut self, round_trip: Duration) {
         if let Some(round) = &mut self.round {
             round.round_trip = Some(round_trip);
