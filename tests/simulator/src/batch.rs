@@ -1,5 +1,6 @@
 //! Runs many seeds on all cores, and sums up the results.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Mutex;
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::coverage::Coverage;
 use crate::plan::Plan;
-use crate::trial::{MIN_EVENTS, Outcome, run};
+use crate::trial::{MIN_EVENTS, Outcome, run, run_hashed};
 
 /// Failures that are kept in full. More are only counted.
 const KEPT: usize = 20;
@@ -121,8 +122,34 @@ impl Summary {
 /// Runs every seed of a range on `threads` threads. After each run, `progress` gets its outcome and
 /// the summary so far.
 pub fn run_all(seeds: Range<u64>, threads: usize, progress: impl Fn(&Outcome, &Summary) + Sync) -> Summary {
-    let next = AtomicU64::new(seeds.start);
     let summary = Mutex::new(Summary::default());
+    for_each_plan(seeds, threads, |plan| {
+        let outcome = run(plan, None);
+        let mut summary = summary.lock().expect("a run's panics don't come out of it");
+        summary.add(plan, outcome.clone());
+        progress(&outcome, &summary);
+    });
+    summary.into_inner().expect("a run's panics don't come out of it")
+}
+
+/// Runs every seed of a range on `threads` threads, and computes each [`Outcome::trace_hash`].
+/// `report` gets the outcomes in the order of their seeds.
+pub fn hash_all(seeds: Range<u64>, threads: usize, report: impl FnMut(Outcome) + Send) {
+    // A run that finishes early waits in the map until all lower seeds have been reported.
+    let in_order = Mutex::new((seeds.start, BTreeMap::new(), report));
+    for_each_plan(seeds, threads, |plan| {
+        let outcome = run_hashed(plan);
+        let (next_seed, finished, report) = &mut *in_order.lock().expect("`report` doesn't panic");
+        finished.insert(outcome.seed, outcome);
+        while let Some(outcome) = finished.remove(next_seed) {
+            report(outcome);
+            *next_seed += 1;
+        }
+    });
+}
+
+fn for_each_plan(seeds: Range<u64>, threads: usize, work: impl Fn(&Plan) + Sync) {
+    let next = AtomicU64::new(seeds.start);
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
@@ -131,14 +158,9 @@ pub fn run_all(seeds: Range<u64>, threads: usize, progress: impl Fn(&Outcome, &S
                     if seed >= seeds.end {
                         return;
                     }
-                    let plan = Plan::draw(seed);
-                    let outcome = run(&plan, None);
-                    let mut summary = summary.lock().expect("a run's panics don't come out of it");
-                    summary.add(&plan, outcome.clone());
-                    progress(&outcome, &summary);
+                    work(&Plan::draw(seed));
                 }
             });
         }
     });
-    summary.into_inner().expect("a run's panics don't come out of it")
 }

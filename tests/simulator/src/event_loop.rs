@@ -229,6 +229,7 @@ impl<T: Tracer> World<T> {
         self.nodes[index].fails_to_read &= !has_failed_to_read;
         self.coverage.add(Happening::ReadFailed, u64::from(has_failed_to_read));
         if error.is_none() && !records.is_empty() {
+            self.story.persisted(self.now, id.into(), &records);
             self.steps.on_persisted(id, &records, &self.ledger, process.role.durable())?;
             self.ledger.on_persisted(id, &records, &mut self.coverage)?;
             self.coverage.add(Happening::LeaseExpired, self.ledger.check_expired(self.now)?);

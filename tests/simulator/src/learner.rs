@@ -306,6 +306,7 @@ impl<T: Tracer> World<T> {
             Ok(CheckpointStep::Wrote(_)) => self.step_later(index, us),
             Ok(CheckpointStep::Over(Some(slot))) => {
                 self.story.note(self.now, || format!("{id} has synced a checkpoint of slot {slot}"));
+                self.story.persisted(self.now, id.into(), &slot);
                 self.see(Happening::Checkpoint);
                 let files = self.nodes[index].disk.as_ref().map(MemoryDisk::files).unwrap_or_default();
                 let parts = files.iter().filter(|name| name.starts_with("checkpoint-")).count();

@@ -38,6 +38,9 @@ struct Flags {
     /// them
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds", "from"])]
     endless: Option<PathBuf>,
+    /// Print a digest of each seed's run, to check that a refactoring changes no behavior
+    #[arg(long, conflicts_with_all = ["seed", "endless"])]
+    digests: bool,
     /// With --seed: print what happens, message by message
     #[arg(long, requires = "seed")]
     story: bool,
@@ -79,6 +82,7 @@ fn main() -> ExitCode {
                 return ExitCode::from(2);
             }
         },
+        (None, None) if flags.digests => print_digests(&flags),
         (None, None) => return run_batch(&flags).status().into(),
     };
     if kept { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -170,6 +174,20 @@ fn print_reduced(outcome: &Outcome, plan: &Plan) {
     let (reduction, smaller) = reduce::shrink(plan, violation);
     print(&format!("smaller: {smaller}"));
     print(&format!("replay with: synod-sim --seed {}{reduction} --story", outcome.seed));
+}
+
+/// Prints one line for each seed, in order. Returns whether all runs passed.
+fn print_digests(flags: &Flags) -> bool {
+    let mut have_all_passed = true;
+    batch::hash_all(flags.from..flags.from + flags.seeds, flags.threads(), |outcome| {
+        let Outcome { seed, events, trace_hash, violation, .. } = outcome;
+        print(&format!("seed {seed}: {events} events, trace {trace_hash:016x}"));
+        if let Some(violation) = violation {
+            eprintln!("seed {seed}: VIOLATION of {violation}");
+            have_all_passed = false;
+        }
+    });
+    have_all_passed
 }
 
 fn run_batch(flags: &Flags) -> Verdict {

@@ -21,28 +21,42 @@ pub(crate) trait Tracer {
     fn input(&mut self, now: Us, to: NodeId, input: &Input);
     /// A server's timers fire.
     fn timers(&mut self, now: Us, of: NodeId, due: impl Iterator<Item: Debug>);
+    /// A process has synced something to its disk: an acceptor's records, or the slot of a
+    /// learner's checkpoint.
+    fn persisted(&mut self, now: Us, by: NodeId, what: &impl Hash);
     /// Something else happened.
     fn note(&mut self, now: Us, what: impl FnOnce() -> String);
     /// A call ended.
     fn ended(&mut self, now: Us, client: NodeId, key: &Bytes, ended: &CallResult);
 }
 
-/// Hashes everything that happens, and passes lines to `print`. Without `print`, does nothing: both
-/// take time.
+/// Hashes every event that a process handles and everything that it syncs, and passes lines to
+/// `print`. Both take time, so both are optional.
 pub(crate) struct Story<F> {
-    hash: Xxh3,
+    hash: Option<Xxh3>,
     print: Option<F>,
 }
 
 impl<F: FnMut(String)> Story<F> {
-    /// A story that is printed line by line, or not at all.
+    /// A story that is printed line by line and hashed, or neither.
     pub(crate) fn new(print: Option<F>) -> Story<F> {
-        Story { hash: Xxh3::new(), print }
+        Story { hash: print.is_some().then(Xxh3::new), print }
     }
 
-    /// The hash of everything so far.
+    /// A story that is hashed, but not printed.
+    pub(crate) fn hashed() -> Story<F> {
+        Story { hash: Some(Xxh3::new()), print: None }
+    }
+
+    /// The hash of everything so far, or 0 if this story isn't hashed.
     pub(crate) fn trace_hash(&self) -> u64 {
-        self.hash.digest()
+        self.hash.as_ref().map_or(0, Xxh3::digest)
+    }
+
+    fn add_to_hash(&mut self, now: Us, node: NodeId, what: &impl Hash) {
+        if let Some(hash) = &mut self.hash {
+            (now, node, what).hash(hash);
+        }
     }
 
     fn line(&mut self, now: Us, text: impl FnOnce() -> String) {
@@ -54,12 +68,7 @@ impl<F: FnMut(String)> Story<F> {
 
 impl<F: FnMut(String)> Tracer for Story<F> {
     fn input(&mut self, now: Us, to: NodeId, input: &Input) {
-        if self.print.is_none() {
-            return;
-        }
-        now.hash(&mut self.hash);
-        to.hash(&mut self.hash);
-        input.hash(&mut self.hash);
+        self.add_to_hash(now, to, input);
         self.line(now, || match input {
             Input::Message { from, message, .. } => {
                 format!("{from:>4} -> {to:<4} {}", describe(*from, to, message))
@@ -80,9 +89,18 @@ impl<F: FnMut(String)> Tracer for Story<F> {
     }
 
     fn timers(&mut self, now: Us, of: NodeId, due: impl Iterator<Item: Debug>) {
-        if self.print.is_some() {
-            due.for_each(|timer| self.line(now, || format!("        {of:<4} timer {timer:?}")));
+        if self.hash.is_none() {
+            return;
         }
+        for timer in due {
+            let name = format!("{timer:?}");
+            self.add_to_hash(now, of, &name);
+            self.line(now, || format!("        {of:<4} timer {name}"));
+        }
+    }
+
+    fn persisted(&mut self, now: Us, by: NodeId, what: &impl Hash) {
+        self.add_to_hash(now, by, what);
     }
 
     fn note(&mut self, now: Us, what: impl FnOnce() -> String) {
@@ -125,5 +143,24 @@ fn greeted(greeting: &Greeting) -> String {
         Greeting::Made(calls) => format!("has made {} of these calls", calls.len()),
         Greeting::AskRosters { from } => format!("{from} wants to know the members"),
         Greeting::Rosters(reported) => format!("knows members number {}", reported.rosters.now.number),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_acceptor::Record;
+    use synod_protocol::{AcceptorId, Slot};
+
+    use super::*;
+
+    #[test]
+    fn the_hash_depends_on_the_persisted_records() {
+        let hash = |floor| {
+            let mut story = Story::<fn(String)>::hashed();
+            story.persisted(0, AcceptorId(1).into(), &[Record::Truncated { floor: Slot(floor) }]);
+            story.trace_hash()
+        };
+        assert_eq!(hash(2), hash(2));
+        assert_ne!(hash(2), hash(3));
     }
 }

@@ -38,7 +38,8 @@ pub struct Outcome {
     pub virtual_us: Us,
     /// Counters of what was seen.
     pub coverage: Coverage,
-    /// A hash of all that happened, if the story was printed: equal in every run of the same plan.
+    /// A hash of every event that a process handled and of everything that it synced. It is equal
+    /// in every run of the same plan, and 0 if the run was neither printed nor hashed.
     pub trace_hash: u64,
     /// The first violation, if any.
     pub violation: Option<Violation>,
@@ -46,9 +47,18 @@ pub struct Outcome {
 
 /// Runs a plan. Passes every line of its story to `print`, if given.
 pub fn run(plan: &Plan, print: Option<&mut dyn FnMut(String)>) -> Outcome {
+    run_story(plan, Story::new(print))
+}
+
+/// Runs a plan, and computes its [`Outcome::trace_hash`] without printing the story.
+pub(crate) fn run_hashed(plan: &Plan) -> Outcome {
+    run_story(plan, Story::hashed())
+}
+
+fn run_story(plan: &Plan, story: Story<&mut dyn FnMut(String)>) -> Outcome {
     silence_panics();
     let _caps = plan.caps.map(|small| small.in_thread());
-    let mut world = World::new(plan.clone(), Story::new(print));
+    let mut world = World::new(plan.clone(), story);
     RUNS.set(true);
     let result = catch_unwind(AssertUnwindSafe(|| phases(&mut world)));
     RUNS.set(false);

@@ -12,7 +12,7 @@ mod verdict;
 
 use std::time::Duration;
 
-use synod_simulator::batch::run_all;
+use synod_simulator::batch::{hash_all, run_all};
 use synod_simulator::{Plan, run};
 
 /// Seeds that run by default; `scripts/check.sh` runs more.
@@ -75,4 +75,13 @@ fn a_seed_gives_the_same_run_to_the_last_message() {
         assert_ne!(first.0, trace(seed + 1).0);
         assert!(first.2.len() as u64 > first.1 / 4, "the story is told");
     }
+}
+
+#[test]
+fn the_digests_of_a_range_are_those_of_its_single_runs_in_order() {
+    let mut digests = Vec::new();
+    hash_all(1..4, 3, |outcome| digests.push((outcome.seed, outcome.trace_hash)));
+
+    let single = |seed| (seed, run(&Plan::draw(seed), Some(&mut |_| {})).trace_hash);
+    assert_eq!(digests, [1, 2, 3].map(single));
 }
