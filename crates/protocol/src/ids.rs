@@ -3,10 +3,14 @@
 //! Node ids print as `a1 p2 l3 c7`, ballots as `5.p2`, slots as numbers. A ballot belongs to one
 //! incarnation of one proposer (S5).
 
+mod ballot;
+
 use std::fmt;
 use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
+
+pub use ballot::Ballot;
 
 /// Implements `Debug` by `Display`.
 macro_rules! debug_as_display {
@@ -89,31 +93,9 @@ impl fmt::Display for LeaseId {
     }
 }
 
-/// A ballot: compared by round, then proposer, then incarnation (S5). `Ballot::NONE` is below every
-/// ballot ever used.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Ballot {
-    /// From 1. Rises with every Phase 1.
-    pub round: u64,
-    /// The proposer that uses it.
-    pub proposer: ProposerId,
-    /// The proposer's incarnation: 64 random bits drawn when its process started.
-    pub life: u64,
-}
-
 impl Default for Ballot {
     fn default() -> Ballot {
         Ballot::NONE
-    }
-}
-
-impl Ballot {
-    /// Below every ballot. Acceptors that never promised report it.
-    pub const NONE: Ballot = Ballot { round: 0, proposer: ProposerId(0), life: 0 };
-
-    /// Whether this is [`Ballot::NONE`].
-    pub fn is_none(&self) -> bool {
-        *self == Ballot::NONE
     }
 }
 

@@ -19,7 +19,7 @@
 //! The crate holds data types, the contract between a role and the host that runs it ([`role`]),
 //! and the framing of messages ([`wire`]). Its types uphold S1-S6 (ballots, slots, quorums) and
 //! make sure that nothing is sent before it is on disk ([`role::Effects`]). It contains neither the
-//! roles' logic nor sockets.
+//! roles' logic nor sockets. To study the consensus algorithm, start with `paxos.rs`.
 
 #[doc(hidden)]
 pub mod advice;
@@ -45,6 +45,7 @@ pub mod member_key;
 pub mod membership;
 pub mod message;
 pub mod metamorphic;
+mod paxos;
 mod printable;
 pub mod quorum;
 pub mod random;

@@ -7,6 +7,8 @@
 //! [`Effects::release_all`], which first makes the records durable (S2). A batch of many events
 //! needs only one release, which is group commit: one write, one sync, then all replies.
 
+mod write_ahead;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -28,6 +30,7 @@ use crate::transport::timeouts::Timeouts;
 use crate::value::Value;
 use crate::version::ClusterVersion;
 use crate::wire;
+use write_ahead::WriteAhead;
 
 /// A role's state machine.
 ///
@@ -367,8 +370,7 @@ pub struct ControlEffects {
 /// What a role wants to happen. Only [`Effects::release_all`] can take the messages out.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Effects<R, T> {
-    records: Vec<R>,
-    messages: Vec<(NodeId, Message)>,
+    batch: WriteAhead<R>,
     fills: Vec<Fill>,
     timers: Vec<TimerCommand<T>>,
     halt: Option<Box<Halt>>,
@@ -386,14 +388,7 @@ struct Fill {
 
 impl<R, T> Default for Effects<R, T> {
     fn default() -> Self {
-        Effects {
-            records: Vec::new(),
-            messages: Vec::new(),
-            fills: Vec::new(),
-            timers: Vec::new(),
-            halt: None,
-            control: None,
-        }
+        Effects { batch: WriteAhead::new(), fills: Vec::new(), timers: Vec::new(), halt: None, control: None }
     }
 }
 
@@ -411,19 +406,19 @@ pub struct Released<T> {
 impl<R, T> Effects<R, T> {
     /// Makes `record` durable before any message of this batch leaves.
     pub fn persist(&mut self, record: R) {
-        self.records.push(record);
+        self.batch.persist(record);
     }
 
     /// Sends `message` to `to`. The id's type determines which messages are possible.
     pub fn send<A: Address>(&mut self, to: A, message: A::Message) {
-        self.messages.push((to.into(), A::wrap(message)));
+        self.batch.send(to.into(), A::wrap(message));
     }
 
     /// Sends a message with holes ([`Value::hole`]), which the release fills from disk. `fills` has
     /// the number of each hole, counted over all values of the message in the order of
     /// serialisation, and its slot. The value is that of the latest vote before this batch.
     pub fn send_filled<A: Address>(&mut self, to: A, message: A::Message, fills: Vec<(usize, Slot)>) {
-        let at = self.messages.len();
+        let at = self.batch.message_count();
         self.fills.extend(fills.into_iter().map(|(value, slot)| Fill { message: at, value, slot }));
         self.send(to, message);
     }
@@ -479,13 +474,13 @@ impl<R, T> Effects<R, T> {
 
     /// Whether the release will write to the disk.
     pub fn has_records(&self) -> bool {
-        !self.records.is_empty()
+        self.batch.has_records()
     }
 
     /// Whether there is nothing to release.
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty()
-            && self.messages.is_empty()
+        !self.batch.has_records()
+            && self.batch.message_count() == 0
             && self.timers.is_empty()
             && self.halt.is_none()
             && self.control.is_none()
@@ -500,11 +495,9 @@ impl<R, T> Effects<R, T> {
         if !self.fills.is_empty() {
             self.fill_holes(persist)?;
         }
-        if !self.records.is_empty() {
-            persist.persist(self.records)?;
-        }
+        let messages = self.batch.release(|records| persist.persist(records))?;
         let halt = self.halt.map(|halt| halt.worded(Deployment::Daemons));
-        Ok((Released { messages: self.messages, timers: self.timers, halt }, self.control))
+        Ok((Released { messages, timers: self.timers, halt }, self.control))
     }
 
     /// Fills the holes. Drops each message with a value that a transient error keeps from loading.
@@ -514,13 +507,13 @@ impl<R, T> Effects<R, T> {
         for fill in std::mem::take(&mut self.fills) {
             if lost.last() != Some(&fill.message) {
                 match persist.load(fill.slot) {
-                    Ok(value) => fill_hole(&mut self.messages[fill.message].1, fill, value),
+                    Ok(value) => fill_hole(self.batch.message_mut(fill.message), fill, value),
                     Err(error) if persist.may_pass(&error) => lost.push(fill.message),
                     Err(error) => return Err(error),
                 }
             }
         }
-        lost.into_iter().rev().for_each(|message| drop(self.messages.remove(message)));
+        lost.into_iter().rev().for_each(|message| self.batch.discard(message));
         Ok(())
     }
 }

@@ -5,8 +5,10 @@
 //! rosters, as in Raft's joint consensus; unlike there, rosters are voted on beside the log, not in
 //! it. [`Rosters`] is what one process knows of this, and every quorum is counted there.
 //!
-//! Upholds M1 (a member is a disk), M4 and M5 (joint quorums), and the counting part of S6: each
-//! acceptor counts once. The steps of a reconfiguration are in `synod-proposer`.
+//! The quorum tests are in `roster/counting.rs`. The steps of a reconfiguration are in
+//! `synod-proposer`.
+
+mod counting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -147,25 +149,6 @@ impl Roster {
         self.addresses.contains_key(&node.into())
     }
 
-    /// Whether this disk of this acceptor is a member (M1).
-    pub fn is_member(&self, (acceptor, disk): Voter) -> bool {
-        self.disks.get(&acceptor) == Some(&disk)
-    }
-
-    fn count<'a>(&self, voters: impl IntoIterator<Item = &'a Voter>) -> usize {
-        voters.into_iter().filter(|voter| self.is_member(**voter)).count()
-    }
-
-    /// Whether `voters`, each named once, contain a Phase-1 quorum.
-    pub fn is_phase1<'a>(&self, voters: impl IntoIterator<Item = &'a Voter>) -> bool {
-        self.count(voters) >= self.quorums.phase1()
-    }
-
-    /// Whether `voters`, each named once, contain a Phase-2 quorum.
-    pub fn is_phase2<'a>(&self, voters: impl IntoIterator<Item = &'a Voter>) -> bool {
-        self.count(voters) >= self.quorums.phase2()
-    }
-
     /// The id of the cluster that a formation with this first roster makes (S12). Two formations
     /// with different disks make two clusters, whose processes refuse each other.
     pub fn cluster(&self, formation: u128, limits: &Limits) -> ClusterId {
@@ -250,16 +233,6 @@ impl Rosters {
     /// The acceptors of all these rosters.
     pub fn acceptors(&self) -> BTreeSet<AcceptorId> {
         self.all().flat_map(|roster| roster.quorums.acceptors()).collect()
-    }
-
-    /// Whether `voters`, each named once, contain a Phase-1 quorum of each roster (M5, M8).
-    pub fn is_phase1(&self, voters: &[Voter]) -> bool {
-        self.all().all(|roster| roster.is_phase1(voters))
-    }
-
-    /// Whether `voters`, each named once, contain a Phase-2 quorum of each roster (M4).
-    pub fn is_phase2(&self, voters: &[Voter]) -> bool {
-        self.now.is_phase2(voters) && self.heir.as_ref().is_none_or(|(_, next)| next.is_phase2(voters))
     }
 }
 

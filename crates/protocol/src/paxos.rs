@@ -1,0 +1,77 @@
+//! The Paxos core, part 1 of 12: the whole algorithm in outline.
+//!
+//! Synod replicates a log with Multi-Paxos (Lamport, "Paxos Made Simple", 2001). The log consists
+//! of *slots*, numbered from 1. Paxos chooses one *value* for each slot. A value is a batch of
+//! client commands, or a *no-op*, which fills a slot and changes nothing.
+//!
+//! Processes may crash and restart, and messages may be lost, duplicated, delayed or reordered.
+//! A disk must keep what it has synced, and no process lies. Nothing in the core depends on clocks.
+//!
+//! # Roles and messages
+//!
+//! *Proposers* order commands, and store nothing on disk. *Acceptors* vote, and store their
+//! promises and votes on disk. *Learners* apply the chosen values, and answer clients.
+//!
+//! | step | from, to | message | meaning |
+//! |---|---|---|---|
+//! | Phase 1a | proposer, acceptors | `Prepare` | I want to lead in this ballot. |
+//! | Phase 1b | acceptor, proposer | `Promise` | I will vote in no lower ballot. Here are my votes. |
+//! | Phase 2a | leader, acceptors | `Accept` | Vote for these values in these slots. |
+//! | Phase 2b | acceptor, leader | `Accepted` | I have voted in these slots. |
+//! | refusal | acceptor, proposer | `Nack` | I have promised a higher ballot. |
+//! | learning | leader, learners | `Chosen` | These values are chosen. |
+//! | reading | learner, acceptors | `QuorumRead` | Which is the highest slot that you have voted in? |
+//!
+//! A *ballot* is one attempt of one proposer to lead. Phase 1 runs once per ballot, for all slots.
+//! A proposer that has the promises of a Phase-1 quorum is the *leader* of its ballot. A value is
+//! *chosen* when a Phase-2 quorum has voted for it in the same slot and ballot, whether or not any
+//! process knows that yet.
+//!
+//! # Why two values can't be chosen for a slot
+//!
+//! Suppose that the value v is chosen in ballot b. Then every higher ballot that proposes a value
+//! for this slot proposes v. The proof is by induction over the higher ballots. Let c be one.
+//!
+//! 1. A Phase-1 quorum has promised c, and a Phase-2 quorum has voted for v in b. Such quorums
+//!    always share an acceptor.
+//! 2. That acceptor voted in b before it promised c, because it refuses b afterwards. It synced
+//!    the vote, so its promise reports that vote, or a later one in the same slot.
+//! 3. The leader of c proposes the value of the reported vote with the highest ballot. That ballot
+//!    is at least b. If it is b, the value is v, because a ballot has one leader, which proposes
+//!    one value per slot. If it is higher, the value is v by induction.
+//!
+//! In step 2, the acceptor may instead report that the slot is already known to be chosen. The
+//! leader then proposes no new value for that slot at all. Part 6 explains this *held prefix*.
+//!
+//! # Reading order
+//!
+//! | part | file under `crates/` | subject |
+//! |---|---|---|
+//! | 2 | `protocol/src/ids/ballot.rs` | the order of ballots |
+//! | 3 | `protocol/src/quorum.rs`, `protocol/src/membership/roster/counting.rs` | quorums |
+//! | 4 | `protocol/src/role/write_ahead.rs` | syncing before sending |
+//! | 5 | `acceptor/src/voting.rs` | Phases 1b and 2b |
+//! | 6 | `acceptor/src/durable/votes.rs` | an acceptor's state, and its held prefix |
+//! | 7 | `proposer/src/election/ballots.rs` | picking a ballot |
+//! | 8 | `proposer/src/election/phase1.rs` | collecting promises |
+//! | 9 | `proposer/src/election/safe_value.rs` | what a new leader must propose |
+//! | 10 | `proposer/src/leader/phase2.rs` | proposing values, and counting votes |
+//! | 11 | `learner/src/replication/log/in_order.rs` | applying slots in order |
+//! | 12 | `learner/src/read/quorum_read/rounds.rs` | linearizable reads |
+//!
+//! The code around these files decides when to campaign, what to batch and when to retransmit. It
+//! may delay or drop a message, as the network may, but the state of the core is private.
+//!
+//! # What a first reading can skip
+//!
+//! The core mentions three extensions. Each item says how to read the code without one of them.
+//!
+//! - **Reconfiguration.** A *roster* lists the members. Assume that it never changes: `rosters.now`
+//!   is the only roster, and `rosters.heir`, the next one, is `None`.
+//! - **Log truncation.** Acceptors discard the slots below the *floor*, which are chosen and saved
+//!   by learners. Assume that the floor stays at slot 1.
+//! - **Detection of rolled-back disks.** A disk's *position* is the number of records that it has
+//!   synced. A disk that reports a lower position than before has forgotten votes, and isn't
+//!   counted. Assume that `rolled_back_from` always returns `None`.
+//!
+//! Ids such as S4 and M5 name the rules in `deploy/docs/specification.md`.
