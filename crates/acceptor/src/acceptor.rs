@@ -1,112 +1,79 @@
-//! The acceptor's role: its handlers, in protocol order ("Paxos Made Simple", section 2.2).
+//! The acceptor role: it routes each event to the Paxos rules in `voting.rs`, or to a component
+//! that only decides when things happen.
 //!
-//! It promises ballots, votes for values, and connects to nobody. Its [`Durable`] state changes
-//! only through records; a crash may lose everything else. Old values are on disk only:
-//! `Effects::release` adds them to messages. Upholds S1, S2, S4, S6 (held prefix), S11, S12 and M2.
+//! This file batches replies, holds back votes that don't fit on the disk, and answers probes from
+//! the failure detector. It can read the promise and the votes, but only `Voting` can change them.
 
-use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::membership::redundancy::CAUGHT_UP_SLOTS;
 use synod_protocol::membership::roster::RosterVersion;
 use synod_protocol::message::{
-    Accept, Accepted, AcceptorStatus, Fetch, Fetched, FormStep, Promise, Status, ToAcceptor, ToClient,
-    ToLearner, ToProposer,
+    Accept, Accepted, AcceptorStatus, Fetch, Fetched, FormStep, Status, ToAcceptor, ToClient, ToLearner,
+    ToProposer,
 };
-use synod_protocol::role::{Delay, Effects, NamedTimer, ProtocolViolation, Role};
+use synod_protocol::role::{Delay, NamedTimer, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
+use synod_protocol::value::Entry;
 use synod_protocol::{
-    Ballot, ClientId, ClusterVersion, Control, HaltCause, LearnerId, NodeId, ProposerId, Rosters, Slot,
-    SlotRange,
+    Ballot, ClientId, ClusterVersion, Control, HaltCause, NodeId, ProposerId, Rosters, Slot,
 };
-use tracing::{debug, error, info, warn};
+use tracing::{debug, warn};
 
 use crate::chunks::VoteReader;
 use crate::config::Config;
 use crate::corruption::Corruption;
-use crate::disk_positions::OwnPosition;
 use crate::durable::{Durable, Head};
+use crate::failure_detector::FailureDetector;
 use crate::free_space::{FreeSpace, Space};
 use crate::record::Record;
 use crate::standing_probes::{Answer, Probe, StandingProbes};
-use crate::{chunks, disk_positions, formation};
+use crate::timer::{Out, Timer};
+use crate::voting::{DiskLimits, PendingReply, RosterOutcome, Voting, check_ballot_owner};
+use crate::{chunks, disk_positions};
 
-/// An acceptor's timers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Timer {
-    /// No message at the promised ballot for the election timeout.
-    LeaderSilent,
-}
-
-type Out = Effects<Record, Timer>;
-
-/// Fires after the batch in which votes didn't fit, when the vote log has preallocated space.
+/// Fires after a batch in which votes didn't fit, once the vote log has preallocated more space.
 const PREALLOCATED: NamedTimer = NamedTimer::new("preallocated");
-
-/// What a transfer from the proposer of the promised ballot says about its leadership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Lead {
-    /// It has led since it was last silent.
-    Shown,
-    /// A transfer has brought a probe since it last led: it calls the roll, or has stepped down.
-    /// Further transfers don't restart the leader timer, since they may all be probes.
-    Doubted,
-    /// Only a transfer has ended its silence.
-    Presumed,
-    /// That transfer has brought a probe, so it has stepped down.
-    GivenUp,
-}
 
 /// An acceptor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor {
     config: Config,
-    durable: Durable,
-    /// Whether the leader of the promised ballot is silent: no message for the election timeout, or
-    /// a closed connection.
-    leader_silent: bool,
-    /// The leader whose messages arrive as a transfer.
-    trickling: Option<ProposerId>,
-    lead: Lead,
-    /// The duration to which the leader timer was last set, in milliseconds.
-    timer_ms: u64,
-    /// The votes of this batch: one reply reports them after one sync.
-    reply: Option<Accepted>,
-    /// Free space for votes on the disk.
+    voting: Voting,
+    detector: FailureDetector,
+    /// The reply to all Accepts of this batch, so that one message follows one sync.
+    reply: Option<PendingReply>,
+    /// The free space after the latest of those Accepts, in bytes. 0 while there is no reply.
+    reply_free_bytes: u64,
+    /// The free space for votes on the disk.
     free_space: FreeSpace,
-    /// The position that this acceptor reports for its disk.
-    position: OwnPosition,
-    /// The known corruption of its journal.
+    /// The known corruption of the journal.
     corruption: Corruption,
     probes: StandingProbes,
 }
 
 impl Acceptor {
-    /// An acceptor with the state that its journal gave back.
+    /// An acceptor with the state that was recovered from its journal.
     pub fn new(config: Config, durable: Durable) -> Acceptor {
-        let timer_ms = config.election_timeout_ms;
         Acceptor {
-            config,
-            position: OwnPosition::default(),
-            durable,
-            leader_silent: false,
-            trickling: None,
-            lead: Lead::Shown,
-            timer_ms,
+            voting: Voting::new(durable),
+            detector: FailureDetector::new(config.election_timeout_ms),
             reply: None,
+            reply_free_bytes: 0,
             free_space: FreeSpace::default(),
             corruption: Corruption::default(),
             probes: StandingProbes::default(),
+            config,
         }
     }
 
-    /// Its durable state.
+    /// The acceptor's durable state.
     pub fn durable(&self) -> &Durable {
-        &self.durable
+        self.voting.durable()
     }
 
-    /// All records are on disk, so values that don't fit the cache are dropped from memory.
+    /// Reports that all records are on disk. Values that don't fit in the cache are then evicted.
     pub fn on_persisted(&mut self) {
-        self.durable.evict(self.config.cache_bytes);
+        self.voting.evict(self.config.cache_bytes);
     }
 
     /// Sets how many bytes of votes may be recorded until the next call.
@@ -114,7 +81,7 @@ impl Acceptor {
         self.free_space.set(space);
     }
 
-    /// Bytes of the largest vote that didn't fit since the last call; 0 if all did.
+    /// The size in bytes of the largest vote that didn't fit since the last call, or 0 if all did.
     pub fn take_wanted_bytes(&mut self) -> u64 {
         self.free_space.take_wanted_bytes()
     }
@@ -123,138 +90,73 @@ impl Acceptor {
         &mut self.corruption
     }
 
-    fn record(&mut self, record: Record, effects: &mut Out) {
-        self.durable.apply(&record);
-        self.position.on_applied(&record, self.durable.head());
-        effects.persist(record);
+    fn head(&self) -> &Head {
+        self.durable().head()
     }
 
-    /// This disk, and the position that it reports (S12).
-    fn disk(&self) -> DiskPosition {
-        self.position.of(self.durable.head())
+    fn on_prepare(&mut self, ballot: Ballot, after: Slot, effects: &mut Out) {
+        self.flush_reply_below(ballot, effects);
+        if self.voting.on_prepare(ballot, after, self.config.chunk_bytes, effects) {
+            self.detector.on_leader_message(effects);
+        }
     }
 
-    fn on_prepare(&mut self, from: ProposerId, ballot: Ballot, after: Slot, effects: &mut Out) {
-        let promised = self.durable.head().promised;
-        if ballot < promised {
-            return self.refuse(from, ballot, effects);
-        }
-        if ballot > promised {
-            info!(%ballot, %promised, "promises");
-            self.flush_reply(effects);
-            self.record(Record::Promised { ballot }, effects);
-        }
-        self.on_leader_message(effects);
-        let (promise, fills) = chunks::promise(&self.durable, ballot, after, self.config.chunk_bytes);
-        effects.send_filled(from, ToProposer::Promise(Promise { disk: self.disk(), ..promise }), fills);
-    }
+    fn on_accept(&mut self, accept: Accept, effects: &mut Out) {
+        let Accept { ballot, chosen, floor, .. } = accept;
+        self.flush_reply_below(ballot, effects);
 
-    fn on_accept(&mut self, from: ProposerId, accept: Accept, effects: &mut Out) {
-        let Accept { ballot, chosen, floor, mut entries } = accept;
-        let promised = self.durable.head().promised;
-        if ballot < promised {
-            return self.refuse(from, ballot, effects);
-        }
-        if self.reply.as_ref().is_some_and(|reply| reply.ballot != ballot) {
-            self.flush_reply(effects);
-        }
-        let voted_otherwise = entries.iter().find(|entry| {
-            let vote = self.durable.vote(entry.slot);
-            let is_fixed = |voted: Ballot| voted == ballot || entry.slot <= self.durable.head().held;
-            vote.is_some_and(|vote| is_fixed(vote.ballot) && !vote.value.is(&entry.value))
-        });
-        if let Some(entry) = voted_otherwise {
-            if entry.slot <= self.durable.head().held {
-                error!(%ballot, slot = %entry.slot, %from, "S12: refused another value for a chosen slot: other acceptors were rolled back");
-                return;
-            }
-            error!(%ballot, slot = %entry.slot, %from, "S1: refused a second value for a slot voted on at this ballot");
-            return;
-        }
-        self.raise_floor(floor, effects);
-        let mut slots = self.reply.take().map_or_else(Vec::new, |reply| reply.slots);
-        // Votes that this ballot has already are reported again, not recorded again.
-        let (durable, free_space) = (&self.durable, &mut self.free_space);
-        let has_voted = |slot| durable.vote(slot).is_some_and(|vote| vote.ballot >= ballot);
+        let is_full = self.free_space.is_disk_full();
         let mut unfit = Vec::new();
-        entries.retain(|entry| {
-            if entry.slot < durable.head().floor {
-                return false;
-            }
-            let fits = has_voted(entry.slot) || free_space.reserve(&entry.value);
+        let reserve = |entry: &Entry| {
+            let fits = self.free_space.reserve(&entry.value);
             if !fits {
                 unfit.push(entry.clone());
             }
             fits
-        });
-        if !unfit.is_empty() && free_space.defer(Accept { ballot, chosen, floor, entries: unfit }) {
+        };
+        if !self.voting.on_accept(accept, DiskLimits { reserve, is_full }, &mut self.reply, effects) {
+            return;
+        }
+        self.reply_free_bytes = self.free_space.bytes();
+        self.detector.on_leader_message(effects);
+
+        // The entries that didn't fit are handled again later, as if the network had delayed them.
+        if !unfit.is_empty() && self.free_space.defer(Accept { ballot, chosen, floor, entries: unfit }) {
             effects.set_named_timer(PREALLOCATED, Delay::exactly(1));
         }
-        entries.iter().for_each(|entry| SlotRange::push(&mut slots, entry.slot));
-        entries.retain(|entry| !has_voted(entry.slot));
-        let held = self.durable.held_after(ballot, chosen, &entries);
-        let only_held = entries.is_empty() && ballot <= self.durable.head().promised;
-        if !only_held || (held > self.durable.head().held && !self.free_space.is_disk_full()) {
-            self.record(Record::Voted { ballot, held, entries }, effects);
-        }
-        let Head { held, floor, ref rosters, .. } = *self.durable.head();
-        let (disk, free_bytes, known) = (self.disk(), self.free_space.bytes(), rosters.version());
-        self.reply = Some(Accepted { ballot, disk, slots, held, floor, room_bytes: free_bytes, known });
-        self.on_leader_message(effects);
     }
 
-    /// Drops the votes below a leader's floor. Its ballot was accepted here (S11).
-    fn raise_floor(&mut self, floor: Slot, effects: &mut Out) {
-        if floor > self.durable.head().floor {
-            debug!(%floor, "drops the votes below this slot");
-            self.record(Record::Truncated { floor }, effects);
+    /// Sends the pending reply before a higher ballot is handled. A reply covers only one ballot.
+    fn flush_reply_below(&mut self, ballot: Ballot, effects: &mut Out) {
+        if ballot > self.head().promised {
+            self.flush_reply(effects);
         }
     }
 
-    fn refuse(&self, from: ProposerId, ballot: Ballot, effects: &mut Out) {
-        let promised = self.durable.head().promised;
-        debug!(%ballot, %promised, %from, "refuses a lower ballot");
-        effects.send(from, ToProposer::Nack { ballot, promised });
-    }
+    fn flush_reply(&mut self, effects: &mut Out) {
+        let Some(reply) = self.reply.take() else { return };
 
-    fn on_leader_message(&mut self, effects: &mut Out) {
-        self.lead = Lead::Shown;
-        self.leader_silent = false;
-        self.set_leader_timer(effects);
-    }
-
-    fn set_leader_timer(&mut self, effects: &mut Out) {
-        self.timer_ms = self.config.election_timeout_ms;
-        effects.set_timer(Timer::LeaderSilent, Delay::exactly(self.timer_ms));
+        // Corrupt segments can be deleted once the leader has raised the floor above them.
+        let Accepted { ballot, floor, .. } = *reply.message();
+        if self.corruption.last_slot >= floor.max(Slot::FIRST) {
+            effects.send_control(ballot.proposer, Control::AskTruncation(self.corruption.last_slot));
+        }
+        reply.send(std::mem::take(&mut self.reply_free_bytes), effects);
     }
 
     fn on_probe(&mut self, from: ProposerId, probe: u64, known: RosterVersion, effects: &mut Out) {
-        // On a very narrow link, a former leader's probes would keep all rivals away (I26).
-        let is_promised = from == self.durable.head().promised.proposer;
-        if self.lead == Lead::Presumed && is_promised {
-            self.lead = Lead::GivenUp;
-            self.leader_silent = true;
-            self.trickling = None;
-        } else if self.lead == Lead::Shown && is_promised && self.trickling == Some(from) {
-            self.lead = Lead::Doubted;
+        if from == self.head().promised.proposer {
+            self.detector.on_leader_probe(from);
         }
-
-        self.review_leader_timer(effects);
+        self.detector.review_timer(effects);
         self.answer_probe(Probe { from, number: probe, known }, effects);
     }
 
-    /// Restarts a timer that was set while the network seemed far slower.
-    fn review_leader_timer(&mut self, effects: &mut Out) {
-        if !self.leader_silent && self.timer_ms > 2 * self.config.election_timeout_ms {
-            self.set_leader_timer(effects);
-        }
-    }
-
     fn probe_answer(&self) -> Answer {
-        let Head { promised, rosters, .. } = self.durable.head();
-        let silent = self.leader_silent || promised.is_none();
-        let is_delayed = self.trickling == Some(promised.proposer);
-        Answer { promised: *promised, is_silent: silent, is_delayed, rosters: rosters.version() }
+        let Head { promised, ref rosters, .. } = *self.head();
+        let is_silent = self.detector.is_silent() || promised.is_none();
+        let is_delayed = self.detector.is_delayed(promised);
+        Answer { promised, is_silent, is_delayed, rosters: rosters.version() }
     }
 
     fn answer_probe(&mut self, request: Probe, effects: &mut Out) {
@@ -263,91 +165,48 @@ impl Acceptor {
 
         let Probe { from, number: probe, known } = request;
         let Answer { promised, is_silent: silent, .. } = answer;
-        let disk = self.durable.head().disk().id;
-        let news = self.durable.head().rosters.if_newer_than(known);
+        let disk = self.head().disk().id;
+        let news = self.head().rosters.if_newer_than(known);
         effects.send(from, ToProposer::ProbeReply { probe, promised, silent, disk, news });
-        // The leader's own word would wait behind the transfer.
+        // The leader can't report the congestion, as its message would wait behind the transfer.
         if answer.is_delayed {
             effects.send_control(from, Control::Delayed);
         }
     }
 
     fn answer_standing_probes(&mut self, effects: &mut Out) {
-        self.review_leader_timer(effects);
+        self.detector.review_timer(effects);
         let answer = self.probe_answer();
         while let Some(probe) = self.probes.take_outdated(answer) {
-            // A proposer that has got the promise is past its pre-vote.
+            // The proposer of the promised ballot has finished its pre-vote, and needs no answer.
             if probe.from != answer.promised.proposer {
                 self.answer_probe(probe, effects);
             }
         }
     }
 
-    fn flush_reply(&mut self, effects: &mut Out) {
-        if let Some(reply) = self.reply.take() {
-            if self.corruption.last_slot >= reply.floor.max(Slot::FIRST) {
-                effects
-                    .send_control(reply.ballot.proposer, Control::AskTruncation(self.corruption.last_slot));
-            }
-            effects.send(reply.ballot.proposer, ToProposer::Accepted(reply));
-        }
-    }
-
     fn on_fetch(&self, fetch: Fetch) -> Option<(Fetched, chunks::Fills)> {
-        let fetch = self.corruption.readable_part(fetch, self.durable.head().floor)?;
-        Some(chunks::fetched(&self.durable, fetch, self.config.chunk_bytes))
+        let fetch = self.corruption.readable_part(fetch, self.head().floor)?;
+        Some(chunks::fetched(self.durable(), fetch, self.config.chunk_bytes))
     }
 
-    /// Replies to a quorum read with the highest slot that this acceptor has voted on (S10).
-    fn on_quorum_read(&self, from: LearnerId, round: u64, known: RosterVersion, effects: &mut Out) {
-        let Head { highest, positions, rosters, .. } = self.durable.head();
-        let (highest, positions, news) = (*highest, positions.clone(), rosters.if_newer_than(known));
-        effects.send(from, ToLearner::QuorumReadReply { round, highest, disk: self.disk(), positions, news });
-    }
-
-    /// Votes for a next roster by the rules of any vote (M2), or learns of the roster in force.
-    fn on_leader_rosters(
-        &mut self,
-        from: ProposerId,
-        received: &Rosters,
-        effects: &mut Out,
-    ) -> Result<(), ProtocolViolation> {
-        if let Some((ballot, next)) = &received.heir {
-            check_ballot_owner(from, *ballot)?;
-            let Head { promised, rosters, .. } = self.durable.head();
-            if ballot < promised {
-                self.refuse(from, *ballot, effects);
-                return Ok(());
-            }
-            if rosters.version() == received.version() && rosters.heir != received.heir {
-                error!(%ballot, number = next.number, "M2: refused to vote for a second next roster at one ballot");
-                return Ok(());
-            }
-            self.on_leader_message(effects);
-        }
-        self.record_rosters(received, effects);
-        Ok(())
-    }
-
-    /// Records newer rosters. An acceptor that was removed then stops (M10).
+    /// Records newer rosters. If they include a next roster, the caller must have checked that the
+    /// sender owns its ballot.
     fn record_rosters(&mut self, received: &Rosters, effects: &mut Out) {
-        let mut rosters = self.durable.head().rosters.clone();
-        if !rosters.merge(received) {
-            return debug!(known = ?rosters.version(), received = ?received.version(), "ignores rosters that it knows");
+        let outcome = self.voting.on_rosters(received, effects);
+        if received.heir.is_some() && outcome != RosterOutcome::Refused {
+            self.detector.on_leader_message(effects);
         }
-        match &rosters.heir {
-            Some((ballot, next)) => info!(%ballot, number = next.number, "votes for these members"),
-            None => info!(number = rosters.now.number, "these members are in force"),
+        if outcome == RosterOutcome::Recorded {
+            self.flush_reply(effects);
+            self.halt_if_removed(effects);
         }
-        self.flush_reply(effects);
-        self.record(Record::Rosters { rosters }, effects);
-        self.halt_if_removed(effects);
     }
 
-    /// Ends the process if its disk is no member any more.
+    /// Stops the process if a reconfiguration has removed its disk (M10).
     fn halt_if_removed(&self, effects: &mut Out) {
-        if self.durable.head().is_removed() {
-            let (id, number) = (self.config.id, self.durable.head().rosters.now.number);
+        if self.head().is_removed() {
+            let (id, number) = (self.config.id, self.head().rosters.now.number);
             effects.halt_for(HaltCause::Removed.because(format!(
                 "M10: this disk of {id} was removed from the cluster (members number {number}), and isn't needed any more; don't start it \
                  again; its data directory may be deleted"
@@ -355,28 +214,8 @@ impl Acceptor {
         }
     }
 
-    fn on_positions(&mut self, from: ProposerId, ballot: Ballot, reported: DiskPositions, effects: &mut Out) {
-        self.position.on_reported(&reported, self.durable.head());
-        let own = self.position.for_check(self.durable.head());
-        match disk_positions::check(self.durable.head(), own, from, ballot, &reported) {
-            Err(why) => {
-                if let Some(positions) = self.position.evidence(self.durable.head(), &reported)
-                    && !self.free_space.is_disk_full()
-                {
-                    self.record(Record::Positions { positions }, effects);
-                }
-                effects.halt_for(HaltCause::LostVotes.because(why));
-            }
-            // The last space on a full disk is for promises and floors.
-            Ok(Some(positions)) if !self.free_space.is_disk_full() => {
-                self.record(Record::Positions { positions }, effects);
-            }
-            Ok(_) => {}
-        }
-    }
-
     fn on_form(&mut self, from: ClientId, request: u64, step: FormStep, effects: &mut Out) {
-        // While it has waited to be admitted, all members that it knows may have left.
+        // While this acceptor waited to be admitted, all members that it knows may have left.
         if let FormStep::Join { cluster, rosters, .. } = &step
             && self.standing().cluster == Some(*cluster)
             && rosters.now.announces(self.config.id)
@@ -384,36 +223,31 @@ impl Acceptor {
         {
             self.on_rosters(rosters, effects);
         }
-        let refused = match formation::step(self.durable.head(), &self.config, step) {
-            Ok(record) => {
-                record.into_iter().for_each(|record| self.record(record, effects));
-                None
-            }
-            Err(why) => {
-                warn!(%why, "refuses a formation step");
-                Some(why)
-            }
-        };
-        let formation = self.durable.head().formation.clone();
+
+        let refused = self.voting.on_form_step(step, &self.config, effects).err();
+        if let Some(why) = &refused {
+            warn!(%why, "refuses a formation step");
+        }
+        let formation = self.head().formation.clone();
         effects.send(from, ToClient::Formed { request, formation, refused });
     }
 
     fn on_status(&self) -> AcceptorStatus {
         AcceptorStatus {
-            formation: self.durable.head().formation.clone(),
-            promised: self.durable.head().promised,
-            silent: self.leader_silent,
-            floor: self.durable.head().floor,
-            held: self.durable.head().held,
-            highest: self.durable.head().highest,
+            formation: self.head().formation.clone(),
+            promised: self.head().promised,
+            silent: self.detector.is_silent(),
+            floor: self.head().floor,
+            held: self.head().held,
+            highest: self.head().highest,
             full: self.free_space.is_full(),
         }
     }
 
-    /// Whether the disk belongs to a cluster. Before that, it must neither vote nor report votes
-    /// (S12).
+    /// Whether the disk belongs to a cluster. Until then, the acceptor must neither vote nor report
+    /// votes, because an empty disk may be the replacement of one that had votes (S12).
     fn is_open(&self) -> bool {
-        self.durable.cluster().is_some()
+        self.durable().cluster().is_some()
     }
 
     fn on_open_message(
@@ -425,27 +259,30 @@ impl Acceptor {
         match (message, from) {
             (ToAcceptor::Prepare { ballot, after }, NodeId::Proposer(from)) => {
                 check_ballot_owner(from, ballot)?;
-                self.on_prepare(from, ballot, after, effects);
+                self.on_prepare(ballot, after, effects);
             }
             (ToAcceptor::Accept(accept), NodeId::Proposer(from)) => {
                 check_ballot_owner(from, accept.ballot)?;
                 if accept.entries.iter().any(|entry| entry.slot < Slot::FIRST) {
                     return Err(ProtocolViolation::new(from, "slots count from 1"));
                 }
-                self.on_accept(from, accept, effects);
+                self.on_accept(accept, effects);
             }
             (ToAcceptor::Rosters(received), NodeId::Proposer(from)) => {
-                self.on_leader_rosters(from, &received, effects)?
+                if let Some((ballot, _)) = received.heir {
+                    check_ballot_owner(from, ballot)?;
+                }
+                self.record_rosters(&received, effects);
             }
             (ToAcceptor::Reached { ballot, positions }, NodeId::Proposer(from)) => {
                 check_ballot_owner(from, ballot)?;
-                self.on_positions(from, ballot, positions, effects);
+                self.voting.on_positions(ballot, &positions, self.free_space.is_disk_full(), effects);
             }
             (ToAcceptor::Probe { probe, known }, NodeId::Proposer(from)) => {
                 self.on_probe(from, probe, known, effects);
             }
             (ToAcceptor::QuorumRead { round, known }, NodeId::Learner(from)) => {
-                self.on_quorum_read(from, round, known, effects);
+                self.voting.on_quorum_read(from, round, known, effects);
             }
             (ToAcceptor::Fetch(fetch), NodeId::Proposer(from)) => {
                 if let Some((fetched, fills)) = self.on_fetch(fetch) {
@@ -474,15 +311,6 @@ impl Acceptor {
     }
 }
 
-/// Only its own proposer may use a ballot (S5).
-fn check_ballot_owner(from: ProposerId, ballot: Ballot) -> Result<(), ProtocolViolation> {
-    if ballot.proposer == from && !ballot.is_none() {
-        Ok(())
-    } else {
-        Err(ProtocolViolation::new(from, format!("S5: ballot {ballot} isn't its own")))
-    }
-}
-
 impl Role for Acceptor {
     type Message = ToAcceptor;
     type Record = Record;
@@ -490,11 +318,11 @@ impl Role for Acceptor {
 
     fn on_start(&mut self, effects: &mut Out) {
         self.halt_if_removed(effects);
-        if let Err(why) = disk_positions::check_own_record(self.durable.head()) {
+        if let Err(why) = disk_positions::check_own_record(self.head()) {
             effects.halt_for(HaltCause::LostVotes.because(why));
         }
-        // After a restart, the leader gets a whole election timeout to be heard.
-        self.set_leader_timer(effects);
+        // After a restart, the leader counts as alive for one election timeout.
+        self.detector.restart_timer(effects);
     }
 
     fn on_message(
@@ -514,14 +342,14 @@ impl Role for Acceptor {
                 return self.on_open_message(from, message, effects);
             }
             (_, from) => {
-                debug!(%from, formation = ?self.durable.head().formation, "not open: answers only formation and status");
+                debug!(%from, formation = ?self.head().formation, "not open: answers only formation and status");
             }
         }
         Ok(())
     }
 
-    /// Relays a note between two proposers, which have no connection to each other, or shows an
-    /// operator the votes.
+    /// Relays messages to proposers, which have no connections to each other. Also answers link
+    /// probes, and an operator's request for the votes.
     fn on_control(
         &mut self,
         from: NodeId,
@@ -535,13 +363,13 @@ impl Role for Acceptor {
             (Control::LinkProbe(number, padding), NodeId::Proposer(from)) => {
                 effects.send_control(from, Control::LinkProbed(number, padding.len() as u64));
             }
-            (Control::Settle(slot), NodeId::Learner(_)) if !self.leader_silent => {
-                effects.send_control(self.durable.head().promised.proposer, Control::Settle(slot));
+            (Control::Settle(slot), NodeId::Learner(_)) if !self.detector.is_silent() => {
+                effects.send_control(self.head().promised.proposer, Control::Settle(slot));
             }
             (Control::AskVotes(after), NodeId::Client(from)) if self.is_open() => {
-                let promised = self.durable.head().promised;
-                let (votes, fills) = chunks::votes(&self.durable, promised, after, self.config.chunk_bytes);
-                effects.send_filled(VoteReader(from), Promise { disk: self.disk(), ..votes }, fills);
+                let promised = self.head().promised;
+                let (votes, fills) = self.voting.report_votes(promised, after, self.config.chunk_bytes);
+                effects.send_filled(VoteReader(from), votes, fills);
             }
             _ => {}
         }
@@ -549,7 +377,7 @@ impl Role for Acceptor {
     }
 
     fn on_cluster_version(&mut self, version: ClusterVersion) {
-        self.position.on_cluster_version(version, self.durable.head());
+        self.voting.on_cluster_version(version);
     }
 
     fn on_rosters(&mut self, received: &Rosters, effects: &mut Out) {
@@ -560,18 +388,18 @@ impl Role for Acceptor {
 
     fn on_timer(&mut self, timer: Timer, _effects: &mut Out) {
         match timer {
-            Timer::LeaderSilent => self.leader_silent = true,
+            Timer::LeaderSilent => self.detector.on_timer(),
         }
     }
 
     fn on_named_timer(&mut self, _preallocated: NamedTimer, effects: &mut Out) {
         for accept in self.free_space.take_deferred() {
-            self.on_accept(accept.ballot.proposer, accept, effects);
+            self.on_accept(accept, effects);
         }
     }
 
     fn on_times(&mut self, times: Timeouts) {
-        self.config.election_timeout_ms = times.election_timeout_ms;
+        self.detector.set_timeout(times.election_timeout_ms);
     }
 
     fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
@@ -585,29 +413,16 @@ impl Role for Acceptor {
             self.probes.on_disconnect(proposer);
         }
 
-        // The leader's process has ended, or the network failed: don't wait for the timeout. If the
-        // leader is back, its next message arrives before a quorum calls it silent.
-        if !up && peer == NodeId::Proposer(self.durable.head().promised.proposer) {
-            self.leader_silent = true;
-            effects.cancel_timer(Timer::LeaderSilent);
-            // Its deferred Accepts would pass for a sign of life.
+        if !up && peer == NodeId::Proposer(self.head().promised.proposer) {
+            self.detector.on_leader_disconnect(effects);
+            // The leader's deferred Accepts would look like new heartbeats.
             self.free_space.take_deferred();
         }
     }
 
-    /// The leader's heartbeats wait behind its Accepts, and a candidate waits for this promise.
     fn on_transfer(&mut self, peer: NodeId, is_under_way: bool, effects: &mut Out) {
-        let NodeId::Proposer(peer) = peer else { return };
-        self.trickling.take_if(|leader| *leader == peer);
-        if is_under_way && peer == self.durable.head().promised.proposer && self.lead != Lead::GivenUp {
-            if self.leader_silent {
-                self.lead = Lead::Presumed;
-            }
-            self.trickling = Some(peer);
-            self.leader_silent = false;
-            if self.lead != Lead::Doubted {
-                self.set_leader_timer(effects);
-            }
+        if let NodeId::Proposer(peer) = peer {
+            self.detector.on_transfer(peer, is_under_way, self.head().promised, effects);
         }
     }
 
@@ -620,19 +435,19 @@ impl Role for Acceptor {
 
     fn standing(&self) -> NodeIdentity {
         NodeIdentity {
-            cluster: self.durable.cluster(),
-            disk: self.durable.head().formation.disk(),
-            position: self.durable.head().position,
+            cluster: self.durable().cluster(),
+            disk: self.head().formation.disk(),
+            position: self.head().position,
         }
     }
 
     fn votes_for(&self) -> Option<Result<NodeId, &'static str>> {
-        let head = self.durable.head();
+        let head = self.head();
         Some(if !head.rosters.now.is_member((self.config.id, head.disk().id)) {
             Err("its disk isn't a member")
         } else if self.free_space.is_disk_full() {
             Err("its disk is full")
-        } else if self.leader_silent {
+        } else if self.detector.is_silent() {
             Err("it hears no leader")
         } else if head.highest > head.held.plus(CAUGHT_UP_SLOTS) {
             Err("it is catching up")
@@ -642,7 +457,7 @@ impl Role for Acceptor {
     }
 
     fn rosters(&self) -> &Rosters {
-        &self.durable.head().rosters
+        &self.head().rosters
     }
 }
 

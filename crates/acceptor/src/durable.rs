@@ -11,21 +11,19 @@
 
 pub(crate) mod legacy;
 mod reconfig;
+mod votes;
 
-use std::cell::LazyCell;
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::message::Formation;
-use synod_protocol::value::Entry;
 use synod_protocol::wire::Payload;
 use synod_protocol::{AcceptorId, Ballot, ClusterId, DiskId, Rosters, Slot, SlotRange, Value};
 
 use crate::record::Record;
-use crate::vote::{StoredVote, Voted};
+use crate::vote::Voted;
 
 /// The durable state without the votes: the head of every journal segment.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -96,18 +94,8 @@ impl Head {
                 }
                 _ => panic!("S12: opened without being prepared, was {:?}", self.formation),
             },
-            Record::Promised { ballot } => {
-                assert!(*ballot > self.promised, "S1: promise {ballot:?} after {:?}", self.promised);
-                self.promised = *ballot;
-            }
-            Record::Voted { ballot, held, entries } => {
-                assert!(*ballot >= self.promised, "S1: vote at {ballot:?} after promise {:?}", self.promised);
-                assert!(*held >= self.held, "S6: held prefix falls from {} to {held}", self.held);
-                self.promised = self.promised.max(*ballot);
-                self.held = *held;
-                let highest = entries.iter().map(|entry| entry.slot).max();
-                self.highest = highest.map_or(self.highest, |slot| slot.max(self.highest));
-            }
+            Record::Promised { ballot } => votes::apply_promise(self, *ballot),
+            Record::Voted { ballot, held, entries } => votes::apply_votes(self, *ballot, *held, entries),
             Record::Truncated { floor } => {
                 assert!(*floor > self.floor, "S11: the floor falls from {} to {floor}", self.floor);
                 self.floor = *floor;
@@ -184,48 +172,6 @@ impl Durable {
         self.head.formation.cluster()
     }
 
-    /// The vote for `slot`.
-    pub fn vote(&self, slot: Slot) -> Option<&Voted> {
-        // Most lookups are for the newest slot or a later one. They need no search.
-        let (newest, vote) = self.votes.last_key_value()?;
-        match slot.cmp(newest) {
-            Ordering::Greater => None,
-            Ordering::Equal => Some(vote),
-            Ordering::Less => self.votes.get(&slot),
-        }
-    }
-
-    /// The votes above `slot`, in slot order.
-    pub fn votes_above(&self, slot: Slot) -> impl Iterator<Item = (Slot, &Voted)> {
-        self.votes.range(slot.next()..).map(|(slot, voted)| (*slot, voted))
-    }
-
-    /// Chosen values of the slots from `first` to `last`, without a gap, and only within the held
-    /// prefix (S6: no others may be served).
-    pub fn held_values(&self, first: Slot, last: Slot) -> impl Iterator<Item = (Slot, &StoredVote)> {
-        let last = last.min(self.head.held);
-        let mut next = first.max(Slot::FIRST);
-        std::iter::from_fn(move || {
-            let slot = next;
-            let voted = (slot <= last).then(|| self.votes.get(&slot)).flatten()?;
-            next = slot.next();
-            Some((slot, &voted.value))
-        })
-    }
-
-    /// The held prefix after votes for `entries` at `ballot`, whose leader states `chosen` (S6).
-    pub fn held_after(&self, ballot: Ballot, chosen: Slot, entries: &[Entry]) -> Slot {
-        // Usually the chosen slots have their votes already, and this set isn't needed.
-        let fresh = LazyCell::new(|| entries.iter().map(|entry| entry.slot).collect::<BTreeSet<Slot>>());
-        let at_ballot =
-            |slot| self.vote(slot).is_some_and(|vote| vote.ballot == ballot) || fresh.contains(&slot);
-        let mut held = self.head.held;
-        while held < chosen && at_ballot(held.next()) {
-            held = held.next();
-        }
-        held
-    }
-
     /// Bytes of the values that are in memory.
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes
@@ -276,16 +222,11 @@ impl Durable {
     fn apply_votes(&mut self, record: &Record) {
         match record {
             Record::Voted { ballot, entries, .. } => {
-                for entry in entries.iter().filter(|entry| entry.slot >= self.head.floor) {
-                    let (slot, value) = (entry.slot, StoredVote::Memory(entry.value.clone()));
+                let floor = self.head.floor;
+                for entry in entries.iter().filter(|entry| entry.slot >= floor) {
                     self.memory_bytes += entry.value.len() as u64;
-                    self.evicted = self.evicted.min(slot.previous());
-                    let old = self.votes.insert(slot, Voted { ballot: *ballot, value });
-                    assert!(
-                        old.as_ref().is_none_or(|old| old.ballot < *ballot || old.value.is(&entry.value)),
-                        "S1: two values for slot {slot} at {ballot:?}: {old:?}, then {:?}",
-                        entry.value
-                    );
+                    self.evicted = self.evicted.min(entry.slot.previous());
+                    let old = self.store_vote(*ballot, entry);
                     self.memory_bytes -= old.map_or(0, |old| old.value.memory_bytes());
                 }
             }

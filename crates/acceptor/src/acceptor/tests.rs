@@ -6,12 +6,12 @@ mod reconfig;
 
 use bytes::Bytes;
 use synod_protocol::cluster::Limits;
-use synod_protocol::membership::disk_positions::DiskPosition;
+use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::message::{Fetch, FormStep, Message, Promise};
-use synod_protocol::role::{Persist, Released, TimerCommand};
+use synod_protocol::role::{Effects, Persist, Released, TimerCommand};
 use synod_protocol::transport::timeouts::RoundTrips;
 use synod_protocol::value::Entry;
-use synod_protocol::{AcceptorId, DiskId, QuorumSystem, Roster, Value};
+use synod_protocol::{AcceptorId, DiskId, LearnerId, QuorumSystem, Roster, Value};
 
 use super::*;
 
@@ -326,19 +326,17 @@ fn a_leader_is_silent_only_after_the_timeout_and_until_its_next_word() {
 #[test]
 fn a_timeout_from_when_the_network_was_slow_does_not_last() {
     let mut world = World::open();
-    let waits = |world: &mut World, message| {
-        let wait =
-            TimerCommand::Set(Timer::LeaderSilent, Delay::exactly(world.acceptor.config.election_timeout_ms));
-        world.batch([(P1, message)]).timers.contains(&wait)
-    };
+    let timers = |world: &mut World, message| world.batch([(P1, message)]).timers;
+    let restart = |ms| [TimerCommand::Set(Timer::LeaderSilent, Delay::exactly(ms))];
     let probe = ToAcceptor::Probe { probe: 1, known: RosterVersion::default() };
     let usual = Timeouts::new(world.acceptor.config.election_timeout_ms, RoundTrips::default());
     world.acceptor.on_times(Timeouts { election_timeout_ms: 20 * usual.election_timeout_ms, ..usual });
-    assert!(waits(&mut world, accept(1, 1, 0, &[])));
-    assert!(!waits(&mut world, probe.clone()));
+    assert_eq!(timers(&mut world, accept(1, 1, 0, &[])), restart(20 * usual.election_timeout_ms));
+    assert_eq!(timers(&mut world, probe.clone()), []);
     world.acceptor.on_times(usual);
-    assert!(waits(&mut world, probe.clone()), "the timer runs for the long time");
-    assert!(!waits(&mut world, probe), "every probe would put it off");
+    let restarted = restart(usual.election_timeout_ms);
+    assert_eq!(timers(&mut world, probe.clone()), restarted, "the timer runs for the long time");
+    assert_eq!(timers(&mut world, probe), [], "every probe would put it off");
 }
 
 #[test]
@@ -347,14 +345,14 @@ fn a_leader_whose_connection_closes_is_silent_at_once_until_its_next_word() {
     world.one(P1, accept(1, 1, 0, &[]));
     let mut links = |peer, up| {
         world.acceptor.on_link(peer, up, &mut Effects::default());
-        world.acceptor.leader_silent
+        world.acceptor.detector.is_silent()
     };
     assert!(!links(P2, false), "another proposer's connection says nothing of the leader");
     assert!(!links(P1, true));
     assert!(links(P1, false));
     assert!(links(P1, true), "a connection isn't a message yet");
     world.one(P1, accept(1, 1, 0, &[]));
-    assert!(!world.acceptor.leader_silent);
+    assert!(!world.acceptor.detector.is_silent());
 }
 
 #[test]
@@ -363,7 +361,7 @@ fn i26_the_trickling_probes_of_a_former_leader_are_no_sign_of_life() {
         world.acceptor.on_transfer(P1, true, &mut Effects::default());
         world.one(from, ToAcceptor::Probe { probe: 1, known: RosterVersion::default() });
         world.acceptor.on_transfer(P1, true, &mut Effects::default());
-        world.acceptor.leader_silent
+        world.acceptor.detector.is_silent()
     };
 
     let mut world = World::open();
@@ -379,21 +377,22 @@ fn i26_the_trickling_probes_of_a_former_leader_are_no_sign_of_life() {
 /// Found by the simulator, with seed 99900035.
 #[test]
 fn i26_a_leader_whose_probes_follow_its_heartbeats_without_a_pause_falls_silent() {
+    // Returns whether the leader timer was restarted.
     let trickle_probe = |world: &mut World| {
-        world.acceptor.on_transfer(P1, true, &mut Effects::default());
-        world.one(P1, ToAcceptor::Probe { probe: 1, known: RosterVersion::default() });
+        let mut effects = Effects::default();
+        world.acceptor.on_transfer(P1, true, &mut effects);
+        let probed = world.batch([(P1, ToAcceptor::Probe { probe: 1, known: RosterVersion::default() })]);
+        !effects.is_empty() || !probed.timers.is_empty()
     };
 
     let mut world = World::open();
     world.one(P1, accept(1, 1, 0, &[]));
-    trickle_probe(&mut world);
-    world.acceptor.timer_ms = 0;
-    trickle_probe(&mut world);
-    assert_eq!(world.acceptor.timer_ms, 0, "I26: probes restart the leader timer");
+    assert!(trickle_probe(&mut world));
+    assert!(!trickle_probe(&mut world), "I26: probes restart the leader timer");
 
     world.acceptor.on_timer(Timer::LeaderSilent, &mut Effects::default());
     trickle_probe(&mut world);
-    assert!(world.acceptor.leader_silent, "I26: nobody else could be elected");
+    assert!(world.acceptor.detector.is_silent(), "I26: nobody else could be elected");
 }
 
 #[test]

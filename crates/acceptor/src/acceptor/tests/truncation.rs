@@ -34,18 +34,18 @@ fn s11_a_higher_floor_drops_what_lies_below_and_raises_held_and_highest() {
     let reported = full_answer(world.one(P1, accept_with_floor(1, 1, 3, 4, &[])));
     assert_eq!((reported.floor, reported.held), (Slot(4), Slot(3)));
     let slots = |world: &World| -> Vec<u64> {
-        world.acceptor.durable.votes_above(Slot::ZERO).map(|(slot, _)| slot.0).collect()
+        world.acceptor.durable().votes_above(Slot::ZERO).map(|(slot, _)| slot.0).collect()
     };
     assert_eq!(slots(&world), [4]);
     // An acceptor that missed slots needs nothing below the floor.
     let reported = full_answer(world.one(P1, accept_with_floor(1, 1, 8, 9, &[])));
     assert_eq!((reported.floor, reported.held), (Slot(9), Slot(8)));
-    assert_eq!((slots(&world), world.acceptor.durable.head().highest), (vec![], Slot(8)));
+    assert_eq!((slots(&world), world.acceptor.durable().head().highest), (vec![], Slot(8)));
     // Votes go on from there, and a restart gives back the same state.
     assert_eq!(accepted(world.one(P1, accept_with_floor(1, 1, 9, 9, &[(9, "i"), (10, "j")]))).2, 9);
-    let before = world.acceptor.durable.clone();
+    let before = world.acceptor.durable().clone();
     world.restart();
-    assert_eq!(world.acceptor.durable, before);
+    assert_eq!(world.acceptor.durable(), &before);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn s11_a_floor_never_falls_and_is_recorded_once() {
     let records = world.durable.len();
     for floor in [4, 2, 1] {
         world.one(P1, accept_with_floor(1, 1, 3, floor, &[]));
-        assert_eq!((world.acceptor.durable.head().floor, world.durable.len()), (Slot(4), records));
+        assert_eq!((world.acceptor.durable().head().floor, world.durable.len()), (Slot(4), records));
     }
 }
 
@@ -64,7 +64,7 @@ fn s11_the_floor_of_a_refused_accept_is_not_taken() {
     let mut world = voted();
     world.one(P2, prepare(5, 2, 0));
     assert!(is_nack(world.one(P1, accept_with_floor(1, 1, 3, 4, &[])), ballot(5, 2)));
-    assert_eq!(world.acceptor.durable.head().floor, Slot(1));
+    assert_eq!(world.acceptor.durable().head().floor, Slot(1));
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn s4_below_the_floor_is_never_a_vote() {
     // A slot below the floor is neither voted on nor reported as voted on.
     let reported = full_answer(world.one(P1, accept_with_floor(1, 1, 3, 4, &[(2, "b"), (3, "c"), (5, "e")])));
     assert_eq!(format!("{:?}", reported.slots), "[5]");
-    assert_eq!(world.acceptor.durable.vote(Slot(2)), None);
+    assert_eq!(world.acceptor.durable().vote(Slot(2)), None);
     // It isn't reported as free either: a promise says where it begins.
     let reported = promise(world.one(P2, prepare(7, 2, 0)));
     assert_eq!((reported.floor, reported.held, reported.after), (Slot(4), Slot(3), Slot(3)));
@@ -120,7 +120,7 @@ fn s11_a_floor_and_votes_of_one_accept_are_taken_together() {
     let mut world = voted();
     let reported = full_answer(world.one(P2, accept_with_floor(3, 2, 6, 7, &[(7, "g"), (8, "h")])));
     assert_eq!((reported.held, reported.floor), (Slot(6), Slot(7)));
-    assert_eq!(world.acceptor.durable.head().promised, ballot(3, 2));
+    assert_eq!(world.acceptor.durable().head().promised, ballot(3, 2));
     assert_eq!(accepted(world.one(P2, accept_with_floor(3, 2, 8, 7, &[]))).2, 8);
 }
 
@@ -166,7 +166,7 @@ fn votes_that_do_not_fit_are_cast_after_preallocation_without_a_retry() {
         for slot in [6, 7] {
             world.acceptor.set_free_space(free(200));
             world.acceptor.on_named_timer(PREALLOCATED, &mut Effects::default());
-            assert_eq!(world.acceptor.durable.vote(Slot(slot)).is_some(), !is_overtaken, "S1: {slot}");
+            assert_eq!(world.acceptor.durable().vote(Slot(slot)).is_some(), !is_overtaken, "S1: {slot}");
         }
     }
 }
@@ -174,19 +174,19 @@ fn votes_that_do_not_fit_are_cast_after_preallocation_without_a_retry() {
 #[test]
 fn i14_what_is_left_to_the_disk_is_the_lowest_and_the_same_vote() {
     let mut world = voted();
-    let before = world.acceptor.durable.clone();
-    world.acceptor.durable.evict(2);
-    assert_eq!(world.acceptor.durable, before, "it is about what was voted, not where it is");
+    let before = world.acceptor.durable().clone();
+    world.acceptor.voting.evict(2);
+    assert_eq!(world.acceptor.durable(), &before, "it is about what was voted, not where it is");
     let in_memory = |world: &World| -> Vec<u64> {
-        let votes = world.acceptor.durable.votes_above(Slot::ZERO);
+        let votes = world.acceptor.durable().votes_above(Slot::ZERO);
         votes.filter(|(_, vote)| vote.value.in_memory().is_some()).map(|(slot, _)| slot.0).collect()
     };
-    assert_eq!((in_memory(&world), world.acceptor.durable.memory_bytes()), (vec![3, 4], 2));
+    assert_eq!((in_memory(&world), world.acceptor.durable().memory_bytes()), (vec![3, 4], 2));
     // A vote that was on disk only is cast again: it is in memory, and the first to leave it.
     world.one(P2, accept(3, 2, 0, &[(1, "a")]));
-    assert_eq!((in_memory(&world), world.acceptor.durable.memory_bytes()), (vec![1, 3, 4], 3));
-    world.acceptor.durable.evict(2);
+    assert_eq!((in_memory(&world), world.acceptor.durable().memory_bytes()), (vec![1, 3, 4], 3));
+    world.acceptor.voting.evict(2);
     assert_eq!(in_memory(&world), [3, 4]);
     world.one(P2, accept_with_floor(3, 2, 0, 4, &[]));
-    assert_eq!((in_memory(&world), world.acceptor.durable.memory_bytes()), (vec![4], 1));
+    assert_eq!((in_memory(&world), world.acceptor.durable().memory_bytes()), (vec![4], 1));
 }

@@ -1,0 +1,15 @@
+//! The acceptor's timers, and the type of its effects.
+
+use synod_protocol::role::Effects;
+
+use crate::record::Record;
+
+/// The effects of an acceptor: records for its journal, messages and timers.
+pub(crate) type Out = Effects<Record, Timer>;
+
+/// An acceptor's timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Timer {
+    /// The leader of the promised ballot has sent nothing for an election timeout.
+    LeaderSilent,
+}

@@ -1,0 +1,81 @@
+//! The acceptor's rules for reconfiguration and log truncation, which extend those of `voting.rs`.
+//!
+//! An acceptor votes for the next roster as it votes for a value (M2): it refuses a ballot below
+//! its promise, and votes for only one roster in a ballot. The leader's `reconfig.rs` and
+//! `truncation.rs` describe both protocols in full.
+
+use synod_protocol::role::Effects;
+use synod_protocol::{Ballot, Rosters, Slot};
+use tracing::{debug, error, info};
+
+use super::Voting;
+use crate::durable::Head;
+use crate::record::Record;
+
+/// What an acceptor did with the rosters that it received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RosterOutcome {
+    /// It refused to vote for the next roster.
+    Refused,
+    /// It already knew these rosters, or newer ones.
+    Known,
+    /// It recorded them.
+    Recorded,
+}
+
+impl Voting {
+    /// Records rosters that are newer than the known ones. If they include a next roster, this is
+    /// a vote for that roster.
+    pub(crate) fn on_rosters<T>(
+        &mut self,
+        received: &Rosters,
+        effects: &mut Effects<Record, T>,
+    ) -> RosterOutcome {
+        if let Some((ballot, next)) = &received.heir
+            && !self.may_vote_for_roster(*ballot, next.number, received, effects)
+        {
+            return RosterOutcome::Refused;
+        }
+
+        let mut rosters = self.durable.head().rosters.clone();
+        if !rosters.merge(received) {
+            debug!(known = ?rosters.version(), received = ?received.version(), "ignores rosters that it knows");
+            return RosterOutcome::Known;
+        }
+
+        match &rosters.heir {
+            Some((ballot, next)) => info!(%ballot, number = next.number, "votes for these members"),
+            None => info!(number = rosters.now.number, "these members are in force"),
+        }
+        self.record(Record::Rosters { rosters }, effects);
+        RosterOutcome::Recorded
+    }
+
+    fn may_vote_for_roster<T>(
+        &self,
+        ballot: Ballot,
+        number: u64,
+        received: &Rosters,
+        effects: &mut Effects<Record, T>,
+    ) -> bool {
+        let Head { promised, ref rosters, .. } = *self.durable.head();
+        if ballot < promised {
+            self.refuse(ballot, effects);
+            return false;
+        }
+        if rosters.version() == received.version() && rosters.heir != received.heir {
+            error!(%ballot, number, "M2: refused to vote for a second next roster at one ballot");
+            return false;
+        }
+        true
+    }
+
+    /// Discards the votes below the floor in an Accept that wasn't refused. The leader raises the
+    /// floor only over slots that enough learners have synced (S11).
+    pub(super) fn raise_floor<T>(&mut self, floor: Slot, effects: &mut Effects<Record, T>) {
+        if floor > self.durable.head().floor {
+            debug!(%floor, "drops the votes below this slot");
+            self.record(Record::Truncated { floor }, effects);
+        }
+    }
+}
