@@ -5,7 +5,7 @@
 //!
 //! * No Phase-2 quorum of acceptors has free space (`progress.rs`).
 //! * No subscribed member learner can take more commands (`subscribers.rs`).
-//! * The leader's queue is full, or drains too slowly (`leader/phase2.rs`).
+//! * The leader's queue is full, or drains too slowly (`leader/pipeline.rs`).
 //! * The caller's own queue is full, or drains too slowly (`fair_queue.rs`).
 
 use synod_protocol::NodeId;

@@ -1,9 +1,10 @@
-//! Leader election: a pre-vote ([`pre_vote`]), then Phase 1 of a new ballot ([`phase1`]), whose
-//! promises determine the values that the new leader must propose ([`safe_value`]).
+//! Leader election: a pre-vote ([`pre_vote`]), then a [`campaign`] for a new ballot. The Paxos
+//! rules are in [`ballots`], [`phase1`] and [`safe_value`].
 //!
-//! This file has the state that outlasts a single campaign. Upholds S5: a ballot's round is above
-//! every round that this incarnation has used or seen, so no ballot is used twice.
+//! This file has the state that outlasts a single campaign.
 
+mod ballots;
+pub(crate) mod campaign;
 pub(crate) mod phase1;
 pub(crate) mod pre_vote;
 pub mod safe_value;
@@ -14,6 +15,7 @@ use synod_protocol::{Ballot, ProposerId, Roster, Rosters};
 use tracing::info;
 
 use crate::config::Config;
+use ballots::Ballots;
 use pre_vote::PreVote;
 
 /// What one incarnation of a proposer knows of ballots and their leaders.
@@ -21,8 +23,7 @@ use pre_vote::PreVote;
 pub(crate) struct Election {
     /// The number of the latest probe that was sent.
     last_probe: u64,
-    /// The highest round that was used or seen (S5).
-    highest_round: u64,
+    ballots: Ballots,
     /// The highest ballot that was used or seen, except an own one that has lost to a lower one.
     /// Clients are redirected to its proposer.
     highest_ballot: Ballot,
@@ -36,7 +37,7 @@ impl Election {
     pub(crate) fn new() -> Election {
         Election {
             last_probe: 0,
-            highest_round: 0,
+            ballots: Ballots::default(),
             highest_ballot: Ballot::NONE,
             is_leader_alive: false,
             unfinished: None,
@@ -49,13 +50,13 @@ impl Election {
 
     /// Records a ballot that a message has named.
     pub(crate) fn observe(&mut self, ballot: Ballot) {
-        self.highest_round = self.highest_round.max(ballot.round);
+        self.ballots.observe(ballot);
         self.highest_ballot = self.highest_ballot.max(ballot);
     }
 
     /// Picks the ballot for a new campaign.
     pub(crate) fn next_ballot(&mut self, config: &Config) -> Ballot {
-        let ballot = Ballot { round: self.highest_round + 1, proposer: config.id, life: config.life };
+        let ballot = self.ballots.next(config.id, config.life);
         assert!(ballot > self.highest_ballot, "S5: {ballot:?} is not above {:?}", self.highest_ballot);
         self.observe(ballot);
         info!(%ballot, "prepares");

@@ -19,7 +19,7 @@ use synod_protocol::tuning::Tuning;
 use synod_protocol::{ClientId, NodeId, Slot, Value};
 
 use crate::config::Config;
-use crate::leader::phase2::WindowSpace;
+use crate::leader::pipeline::WindowSpace;
 
 /// Resend rounds after which a waiting proposal or a learner's report is stale.
 const STALE_ROUNDS: u64 = 3;

@@ -10,7 +10,7 @@ use synod_protocol::tuning::Tuning;
 use crate::backpressure::{busy, refuse};
 use crate::config::Config;
 use crate::fair_queue::{Admission, FairQueue};
-use crate::leader::phase2::Pipeline;
+use crate::leader::pipeline::Pipeline;
 use crate::renewals::DelayedRenewals;
 use crate::timer::Out;
 use write_stall::WriteStall;

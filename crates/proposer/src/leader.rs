@@ -1,14 +1,19 @@
-//! The leader: one ballot's leadership, from the end of Phase 1 until the proposer steps down.
+//! The leader of one ballot, from the end of Phase 1 until the proposer steps down.
 //!
-//! [`Leader`] connects components that each own their state, and sends the messages that they call
-//! for. Upholds S6: only votes of this ballot count.
+//! [`Leader`] connects components that each own their state, and sends their messages. The Paxos
+//! rules are in `leader/phase2.rs`.
+//!
+//! New slots go to one quorum of acceptors immediately. The other acceptors are *spares*, which get
+//! the slots later in batches. Likewise, *late learners*, for which no client is waiting, get the
+//! chosen values in batches.
 //!
 //! A put passes through [`Leader::send_ready`], which proposes a batch, [`Leader::on_accepted`],
 //! which counts the votes, and `send_ready` again, which streams the chosen value to the learners.
 
 mod chosen_stream;
 pub(crate) mod healing;
-pub(crate) mod phase2;
+mod phase2;
+pub(crate) mod pipeline;
 pub(crate) mod quorum_check;
 pub(crate) mod thrifty;
 
@@ -18,8 +23,7 @@ use std::sync::Arc;
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::membership::redundancy::{CAUGHT_UP_SLOTS, SpareDisks};
 use synod_protocol::message::{
-    Accept, Accepted, Chosen, Fetch, PhaseName, ProposerStatus, ReconfigReply, ReconfigRequest, ToAcceptor,
-    ToLearner,
+    Accepted, Chosen, Fetch, PhaseName, ProposerStatus, ReconfigReply, ReconfigRequest, ToAcceptor, ToLearner,
 };
 use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
@@ -27,7 +31,8 @@ use synod_protocol::value::Entry;
 use synod_protocol::{AcceptorId, Ballot, LearnerId, NodeId, Roster, Rosters, Slot, Voter};
 use tracing::{debug, error, info, warn};
 
-use crate::election::phase1::{Phase1Result, Rerun};
+use crate::election::campaign::Rerun;
+use crate::election::phase1::Phase1Result;
 use crate::progress::{ProgressTracker, Update};
 use crate::reconfig::{ReconfigInput, Reconfiguration, Transition};
 use crate::subscribers::Subscribers;
@@ -36,28 +41,29 @@ use crate::truncation::reports::LearnerReports;
 use crate::truncation::{Truncation, TruncationInput};
 use chosen_stream::ChosenStream;
 use healing::{Healing, HealingAction, HealingInput};
-use phase2::Pipeline;
+use pipeline::Pipeline;
 use quorum_check::{QuorumCheck, StepDownReason};
 use thrifty::{Deferred, Thrifty};
 
-/// The reply to a subscription repeats only fewer bytes of values than this. The learner may be
-/// receiving them already, from the stream or by catch-up.
+/// The reply to a subscription includes values only if they are smaller than this many bytes in
+/// total. The learner may already be receiving them, from the stream or by catching up.
 const MAX_REPEATED_BYTES: u64 = 16 << 10;
 
 /// The leader of a ballot that has completed Phase 1.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leader {
-    /// The ballot.
+    /// The ballot. This is a copy for reading: Phase 2 keeps the ballot that it was created with.
     pub ballot: Ballot,
     /// Phase 2: the queue of commands, the slots in flight, and the chosen prefix.
     pub pipeline: Pipeline,
     /// Catch-up of acceptors that missed slots.
     pub healing: Healing,
-    /// Which acceptors are sent new slots at once, and what is deferred for the others.
+    /// The acceptors that get new slots immediately, and the slots that are deferred for the
+    /// spares.
     thrifty: Thrifty,
     /// One record for each acceptor.
     progress: ProgressTracker,
-    /// How far the learners have been sent the chosen values.
+    /// The slots up to which the learners have been sent the chosen values.
     stream: ChosenStream,
     /// The floor of log truncation.
     truncation: Truncation,
@@ -78,7 +84,7 @@ impl Leader {
         let reconfig = Reconfiguration::new(ballot, rosters, chosen, inheritance.next.previous());
         Leader {
             ballot,
-            pipeline: Pipeline::new(inheritance),
+            pipeline: Pipeline::of_ballot(ballot, inheritance),
             healing: Healing::default(),
             thrifty: Thrifty::new(reconfig.rosters(), [], tuning),
             progress: ProgressTracker::new(positions),
@@ -96,7 +102,7 @@ impl Leader {
         info!(ballot = %self.ballot, chosen = %self.pipeline.chosen(), "leads");
     }
 
-    /// Goes on after a suspension, which has ended its timers.
+    /// Resumes after a suspension, which cancelled the leader's timers.
     pub(crate) fn resume(&mut self, tuning: &Tuning, effects: &mut Out) {
         info!(ballot = %self.ballot, "its quorum answers again: resumes");
         self.progress.restart_periods();
@@ -159,11 +165,10 @@ impl Leader {
     }
 
     fn send_accept(&self, to: AcceptorId, entries: Vec<Entry>, effects: &mut Out) {
-        let (ballot, chosen, floor) = (self.ballot, self.pipeline.chosen(), self.floor());
-        effects.send(to, ToAcceptor::Accept(Accept { ballot, chosen, floor, entries }));
+        effects.send(to, ToAcceptor::Accept(self.pipeline.accept(entries, self.floor())));
     }
 
-    /// An acceptor has voted in this ballot, or replied to a heartbeat.
+    /// Handles an acceptor's reply to an Accept or a heartbeat of this ballot.
     pub fn on_accepted(&mut self, from: AcceptorId, accepted: &Accepted, tuning: &Tuning) {
         let (voter, rosters) = ((from, accepted.disk.id), self.reconfig.rosters());
         match self.progress.update(from, accepted, rosters) {
@@ -185,7 +190,7 @@ impl Leader {
         self.evict_retained(tuning);
     }
 
-    /// Drops the chosen values from memory that neither healing nor the late stream needs.
+    /// Evicts the chosen values that neither healing nor the late learners need.
     fn evict_retained(&mut self, tuning: &Tuning) {
         let held_by_all = self.rosters().all().map(|roster| self.progress.held_by_all(roster)).min();
         // No acceptor needs slots below the floor, even if it doesn't know the floor yet.
@@ -199,20 +204,21 @@ impl Leader {
         self.progress.record_position(disk)
     }
 
-    /// The highest position that each disk has reported, in this ballot or before (S12).
+    /// The highest position that each disk has reported, in this or an earlier ballot.
     pub(crate) fn collect_positions(&mut self) -> &DiskPositions {
         self.progress.collect_positions()
     }
 
-    /// A promise of this ballot has come after Phase 1, with these positions.
+    /// Records the disk positions from a promise of this ballot that arrived after Phase 1 ended.
     pub(crate) fn on_late_promise(&mut self, positions: &DiskPositions) {
         self.progress.on_late_promise(positions);
     }
 
-    /// Retransmits unanswered Accepts in the same ballot, and rosters that weren't recorded.
+    /// Retransmits the Accepts that are unanswered, and the rosters that acceptors haven't
+    /// recorded.
     pub fn resend(&mut self, effects: &mut Out) {
         for (acceptor, entries) in self.pipeline.resend(self.reconfig.rosters()) {
-            // The first copy may still be under way.
+            // The first copy may still be in transit.
             if self.healing.has_transfer(acceptor) {
                 continue;
             }
@@ -222,8 +228,8 @@ impl Leader {
         self.broadcast_rosters(effects);
     }
 
-    /// The connection to an acceptor has opened or closed. If it has closed, messages may be lost,
-    /// so a spare steps in.
+    /// Handles the opening or closing of an acceptor's connection. After a close, messages may be
+    /// lost, so a spare replaces that acceptor.
     pub fn on_link(&mut self, acceptor: AcceptorId, up: bool, effects: &mut Out) {
         self.thrifty.on_link(acceptor, up);
         if !up {
@@ -253,7 +259,8 @@ impl Leader {
         }
     }
 
-    /// `thrifty_ms` have passed: sends what was deferred for the spares and for late learners.
+    /// Sends the slots that were deferred for the spares and the late learners. This runs
+    /// `thrifty_ms` after the first was deferred.
     pub fn on_flush_timer(&mut self, subscribers: &Subscribers, tuning: &Tuning, effects: &mut Out) {
         self.is_flush_timer_set = false;
         self.thrifty.next_round(tuning);
@@ -319,8 +326,8 @@ impl Leader {
         chosen
     }
 
-    /// Whether all learners must write checkpoints: so that a reconfiguration can advance, or so
-    /// that an acceptor with a full disk can drop slots that it holds.
+    /// Whether all learners must write checkpoints, either to let a reconfiguration advance, or to
+    /// let an acceptor with a full disk discard slots.
     fn needs_checkpoints(&self) -> bool {
         let holds_slots = |acceptor| self.progress.held(acceptor) >= self.floor();
         self.reconfig.needs_checkpoints() || self.full_acceptors().any(holds_slots)
@@ -368,7 +375,7 @@ impl Leader {
         }
         let positions = self.progress.positions();
         for acceptor in self.reconfig.acceptors() {
-            // A disk that was rolled back must learn of that before it votes.
+            // An acceptor whose disk was rolled back must find out before it votes.
             if !positions.is_empty() {
                 let positions = positions.clone();
                 effects.send(acceptor, ToAcceptor::Reached { ballot: self.ballot, positions });
@@ -383,8 +390,9 @@ impl Leader {
         }
     }
 
-    /// [`Timer::Check`] has fired, which may end a period of the quorum check. `has_learner`: a
-    /// member learner is subscribed, or the caller has another way to end a leadership without one.
+    /// Handles [`Timer::Check`], which may end a period of the quorum check. `has_learner` is true
+    /// if a member learner is subscribed. A caller that has another way to end a leadership without
+    /// learners always passes true.
     ///
     /// # Errors
     /// If the leader should step down.
@@ -414,8 +422,9 @@ impl Leader {
 
     // Healing.
 
-    /// One tick of healing. True if Phase 1 must run again: no active acceptor can supply a needed
-    /// value, or an acceptor has dropped slots that this ballot still has to get chosen.
+    /// Runs one tick of healing. Returns true if Phase 1 must run again, because no active acceptor
+    /// can supply a needed value, or because an acceptor has discarded slots that this ballot
+    /// hasn't seen chosen.
     pub fn heal(&mut self, tuning: &Tuning, effects: &mut Out) -> bool {
         let active: Vec<AcceptorId> = self
             .reconfig
@@ -463,7 +472,8 @@ impl Leader {
         self.rosters().is_phase1(&others).then_some(holders)
     }
 
-    /// Logs why [`Leader::heal`] has asked for another Phase 1, and returns what that must know.
+    /// Logs why [`Leader::heal`] has requested another Phase 1, and returns the inputs for that
+    /// Phase 1.
     pub(crate) fn plan_rerun(&self) -> Rerun {
         let floor = self.highest_floor();
         let excluded = self.corrupt_holders().cloned().unwrap_or_default();
@@ -499,7 +509,8 @@ impl Leader {
         self.truncation.highest_acceptor_floor()
     }
 
-    /// Has learners checkpoint the slots up to `last`, as far as they have been sent them.
+    /// Asks the learners to checkpoint the slots up to `last`, or up to the last slot that they
+    /// were sent if that is lower.
     pub(crate) fn hurry_truncation(&mut self, last: Slot) {
         self.truncation.hurry(last.min(self.stream.sent_at_once()));
     }
@@ -514,18 +525,19 @@ impl Leader {
 
     // Reconfiguration.
 
-    /// The roster whose members must be reached besides those in force: the next or the previous.
+    /// The next or the previous roster, whose members the leader must reach in addition to the
+    /// current members.
     #[inline]
     pub(crate) fn extra_roster(&self) -> Option<&Arc<Roster>> {
         self.reconfig.extra_roster()
     }
 
-    /// Whether a next roster is on its way.
+    /// Whether a reconfiguration is in progress, and its roster hasn't taken effect yet.
     pub(crate) fn is_reconfiguring(&self) -> bool {
         self.reconfig.next_roster().is_some()
     }
 
-    /// The reconfiguration, and what it reads of the other components.
+    /// Borrows the reconfiguration together with its inputs from the other components.
     fn reconfig_with_input<'a>(
         &'a mut self,
         reports: &'a LearnerReports,
@@ -585,7 +597,7 @@ impl Leader {
         }
     }
 
-    /// The time between two quorum checks.
+    /// The time between two quorum checks, in milliseconds.
     pub(crate) fn check_ms(&self) -> u64 {
         self.quorum_check.check_ms()
     }
@@ -624,7 +636,7 @@ impl Leader {
         }
     }
 
-    /// Sends the probe of a roll call that is under way. Heartbeats repeat it.
+    /// Sends the probe of a roll call, if one is in progress. Each heartbeat repeats the probe.
     fn send_roll_call(&mut self, effects: &mut Out) {
         let Some(probe) = self.reconfig.roll_call().map(|call| call.probe()) else { return };
         let known = self.rosters().version();
@@ -640,13 +652,14 @@ impl Leader {
             && self.reconfig.roll_call().is_some_and(|call| call.record_reply(voter, probe))
     }
 
-    /// The set of acceptors has changed, so the quorum and the spares are picked anew.
+    /// Picks the quorum and the spares again, because the set of acceptors has changed.
     fn reset_thrifty(&mut self, tuning: &Tuning, effects: &mut Out) {
         self.send_deferred(effects);
         self.thrifty = Thrifty::new(self.rosters(), self.reconfig.acceptors(), tuning);
     }
 
-    /// Sends the rosters to the acceptors that haven't recorded them, and may learn of them.
+    /// Sends the rosters to each acceptor that hasn't recorded them. A removed acceptor gets them
+    /// only after a quorum of the new roster has recorded them (M10).
     fn broadcast_rosters(&self, effects: &mut Out) {
         for acceptor in self.reconfig.recipients(&self.progress) {
             self.send_rosters(acceptor, effects);
@@ -690,12 +703,13 @@ impl Leader {
         }
     }
 
-    /// How many acceptors of the roster in force have replied lately.
+    /// The number of acceptors in the current roster that have replied recently.
     pub(crate) fn acceptors_in_reach(&self) -> usize {
         self.rosters().now.quorums.acceptors().filter(|id| self.progress.is_active(*id)).count()
     }
 
-    /// Whether the acceptors that reply are a quorum only with one that has a transfer under way.
+    /// Whether the active acceptors that have no transfer in progress are too few for a quorum,
+    /// while some active acceptor has one.
     pub(crate) fn awaits_transfer(&self) -> bool {
         let quorums = &self.rosters().now.quorums;
         let is_prompt = |id: &AcceptorId| self.progress.is_active(*id) && !self.healing.has_transfer(*id);
@@ -703,7 +717,7 @@ impl Leader {
         prompt < quorums.phase2() && prompt < self.acceptors_in_reach()
     }
 
-    /// The acceptors that reply, and lack few slots.
+    /// The acceptors that reply, and that lack only a few slots.
     fn caught_up_acceptors(&self) -> impl Iterator<Item = AcceptorId> {
         let roster = &self.rosters().now;
         roster.quorums.acceptors().filter(|id| {

@@ -9,8 +9,7 @@
 //! |---|---|---|
 //! | `election` | ballots, pre-vote, Phase 1, [`safe_value`] | S4, S5, M5, M7 |
 //! | `leader` | Phase 2, the chosen stream, healing, the quorum check | S6 |
-//! | `handover` | passing the lead to a fitter, quicker or preferred proposer | I26 |
-//! | `suspension` | keeping a ballot while all acceptors are slow | I15 |
+//! | `handover`, `suspension` | passing the lead to a better proposer; keeping it while all acceptors are slow | I26, I15 |
 //! | `progress` | the leader's record of each acceptor | S12, M1 |
 //! | `reconfig` | reconfiguration | M2 to M4, M6, M10 |
 //! | `truncation` | log truncation | S11, M9 |
@@ -56,12 +55,13 @@ use tracing::{debug, info};
 
 pub use compat::*;
 pub use config::Config;
-pub use election::phase1::{Phase1, Phase1Result, Phase1Step};
+pub use election::campaign::Phase1;
+pub use election::phase1::{Phase1Result, Phase1Step};
 pub use election::pre_vote::{PreVote, PreVoteStage};
 pub use election::safe_value;
 pub use leader::Leader;
 pub use leader::healing::{Healing, HealingAction, HealingInput};
-pub use leader::phase2::Pipeline;
+pub use leader::pipeline::Pipeline;
 pub use leader::quorum_check::StepDownReason;
 pub use leader::thrifty::{Deferred, Thrifty};
 pub use timer::Timer;
@@ -70,7 +70,7 @@ pub use truncation::reports::LearnerReports;
 use backpressure::{busy, refuse};
 use cluster_version::HeaderVersion;
 use election::Election;
-use election::phase1::Rerun;
+use election::campaign::Rerun;
 use handover::{Action, Handover, Situation};
 use intake::Intake;
 use phases::{Phase, is_full};

@@ -7,7 +7,7 @@ use synod_protocol::{AcceptorId, Handicap, Roster, Rosters, Slot};
 
 use crate::config::Config;
 use crate::election::Election;
-use crate::election::phase1::Phase1;
+use crate::election::campaign::Phase1;
 use crate::election::pre_vote::PreVote;
 use crate::handover::{Backlog, Situation};
 use crate::leader::Leader;

@@ -1,0 +1,383 @@
+//! The leader's pipeline: it queues commands, batches them, limits the slots in flight, and picks
+//! the slots to retransmit.
+//!
+//! This file decides only when a value is proposed or sent again. Slots are assigned and votes are
+//! counted in `phase2.rs`, whose state this file can only read. The pipeline does no I/O: it
+//! returns the entries to send.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::BytesMut;
+use synod_protocol::command::{BatchHeader, BatchVersion};
+use synod_protocol::message::{Accept, Accepted, ProposeRefusal};
+use synod_protocol::tuning::Tuning;
+use synod_protocol::value::Entry;
+use synod_protocol::{AcceptorId, Ballot, NodeId, Rosters, Slot, Value, Voter, command};
+
+use super::phase2::{Phase2, Proposal};
+use crate::backpressure::busy;
+use crate::election::safe_value::Inheritance;
+
+/// Commands that wait for a slot.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Queued {
+    from: NodeId,
+    tag: u64,
+    /// Whether this is the first piece of its proposal. If so, no piece of it has a slot yet.
+    first: bool,
+    commands: Value,
+    count: u32,
+    /// The resend round in which the commands arrived.
+    since: u64,
+}
+
+/// The remaining capacity of the window and of the queue.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WindowSpace {
+    /// The free slots, each counted as `batch_bytes`.
+    pub(crate) slot_bytes: u64,
+    /// The bytes of commands that may still be sent.
+    pub(crate) bytes: u64,
+    /// The `queue_bytes` setting, minus the bytes in the pipeline's own queue.
+    pub(crate) queue_bytes: u64,
+}
+
+/// A leader's commands on their way from its queue, through the slots in flight, to chosen values.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Pipeline {
+    phase2: Phase2,
+    /// For each slot in flight, in slot order, the resend round in which it was last sent.
+    sent_rounds: VecDeque<u64>,
+    in_flight_bytes: u64,
+    /// The bytes of all values that were chosen in this ballot.
+    chosen_bytes: u64,
+    queue: VecDeque<Queued>,
+    queued_bytes: u64,
+    /// The bytes of the chosen values that are still in memory.
+    retained_bytes: u64,
+    /// The number of times that the resend timer has fired.
+    resend_round: u64,
+    /// The bytes of the commands that got slots in this resend round.
+    opened_bytes: u64,
+    /// The same for the previous round.
+    last_round_bytes: u64,
+    /// The header of new batches.
+    header: Option<BatchHeader>,
+    /// Preallocated memory for the next batches.
+    buffer: BytesMut,
+    /// The parts of the batch that is being built. It is empty between batches.
+    parts: Vec<Value>,
+}
+
+impl Pipeline {
+    /// A pipeline that starts from the result of Phase 1. It doesn't know its ballot, so the caller
+    /// must pass only that ballot's replies to [`Pipeline::count_votes`].
+    pub fn new(inheritance: Inheritance) -> Pipeline {
+        Pipeline::of_ballot(Ballot::NONE, inheritance)
+    }
+
+    /// The pipeline of the leader of `ballot`. It ignores the votes of other ballots.
+    pub(super) fn of_ballot(ballot: Ballot, inheritance: Inheritance) -> Pipeline {
+        Pipeline {
+            phase2: Phase2::new(ballot, inheritance),
+            sent_rounds: VecDeque::new(),
+            in_flight_bytes: 0,
+            chosen_bytes: 0,
+            queue: VecDeque::new(),
+            queued_bytes: 0,
+            retained_bytes: 0,
+            resend_round: 0,
+            opened_bytes: 0,
+            last_round_bytes: 0,
+            header: None,
+            buffer: BytesMut::new(),
+            parts: Vec::new(),
+        }
+    }
+
+    /// The chosen prefix: every slot up to this one is chosen.
+    pub fn chosen(&self) -> Slot {
+        self.phase2.chosen()
+    }
+
+    /// The highest slot that was proposed, or is known to be chosen.
+    pub fn last_opened(&self) -> Slot {
+        self.phase2.in_flight().last_key_value().map_or(self.chosen(), |(slot, _)| *slot)
+    }
+
+    /// The number of slots in flight.
+    pub fn in_flight(&self) -> usize {
+        self.phase2.in_flight().len()
+    }
+
+    pub(crate) fn in_flight_bytes(&self) -> u64 {
+        self.in_flight_bytes
+    }
+
+    pub(crate) fn first_in_flight_bytes(&self) -> u64 {
+        self.phase2.in_flight().first_key_value().map_or(0, |(_, proposal)| proposal.value.len() as u64)
+    }
+
+    pub(crate) fn chosen_bytes(&self) -> u64 {
+        self.chosen_bytes
+    }
+
+    /// The bytes of the queued commands.
+    pub fn queued_bytes(&self) -> u64 {
+        self.queued_bytes
+    }
+
+    /// Bytes of the chosen values that are still in memory.
+    pub fn retained_bytes(&self) -> u64 {
+        self.retained_bytes
+    }
+
+    /// Panics unless the slots in flight are above the chosen prefix, and retained values in it.
+    pub(super) fn assert_invariants(&self) {
+        let (chosen, next) = (self.chosen(), self.phase2.next_free());
+        let first_in_flight = self.phase2.in_flight().first_key_value().map(|(slot, _)| *slot);
+        assert!(
+            first_in_flight.is_none_or(|slot| slot > chosen) && self.last_opened() < next,
+            "S6: chosen up to {chosen}, in flight from {first_in_flight:?}, new slots from {next}"
+        );
+        let last_retained = self.phase2.chosen_values().last_key_value().map(|(slot, _)| *slot);
+        assert!(
+            last_retained.is_none_or(|slot| slot <= chosen),
+            "S6: retains values up to {last_retained:?}, but chosen up to {chosen}"
+        );
+    }
+
+    /// Queues a proposal's commands, or returns the reason for refusing them.
+    pub fn enqueue(
+        &mut self,
+        from: NodeId,
+        tag: u64,
+        commands: &Value,
+        tuning: &Tuning,
+    ) -> Result<(), ProposeRefusal> {
+        let count = command::count(commands).ok_or(ProposeRefusal::Malformed)?;
+        self.enqueue_counted(from, tag, commands, count, tuning)
+    }
+
+    /// Like [`Pipeline::enqueue`], for `count` commands that are known to be well-formed.
+    #[inline]
+    pub(crate) fn enqueue_counted(
+        &mut self,
+        from: NodeId,
+        tag: u64,
+        commands: &Value,
+        count: u32,
+        tuning: &Tuning,
+    ) -> Result<(), ProposeRefusal> {
+        let max_commands = u32::try_from(tuning.batch_commands).unwrap_or(u32::MAX);
+        let max_bytes = usize::try_from(tuning.batch_bytes).unwrap_or(usize::MAX);
+        if self.queued_bytes + commands.len() as u64 > tuning.queue_bytes || self.is_backed_up() {
+            return Err(busy(tuning));
+        }
+        let mut first = true;
+        let mut push = |(commands, count): (Value, u32)| {
+            self.queued_bytes += commands.len() as u64;
+            self.queue.push_back(Queued { from, tag, first, commands, count, since: self.resend_round });
+            first = false;
+        };
+        if (1..=max_commands).contains(&count) && commands.len() <= max_bytes {
+            push((commands.clone(), count));
+        } else {
+            command::split_batch(commands, max_commands, max_bytes).into_iter().flatten().for_each(push);
+        }
+        Ok(())
+    }
+
+    /// Whether the queued commands need more than two resend rounds at the last round's rate.
+    /// Clients retry unanswered commands, so such a queue would keep growing. A burst isn't a
+    /// backlog, so some command must have waited for a whole round. A round in which no command got
+    /// a slot is ignored, because its cause isn't overload.
+    fn is_backed_up(&self) -> bool {
+        let waited = self.queue.front().is_some_and(|first| first.since + 2 <= self.resend_round);
+        waited && self.last_round_bytes > 0 && self.queued_bytes > 2 * self.last_round_bytes
+    }
+
+    /// Sets the header of new batches. Without a time, batches have no header.
+    pub(crate) fn set_header(&mut self, time_us: Option<u64>, rules: BatchVersion) {
+        self.header = time_us.map(|time_us| BatchHeader { time_us, rules });
+    }
+
+    /// Opens slots while the window allows: first for the required values, then for batches of
+    /// queued commands. Returns the entries to send.
+    ///
+    /// The bytes in flight stay within the acceptors' free space. Otherwise each acceptor might
+    /// fill up with votes on other slots, and none would be chosen.
+    pub fn open_slots(&mut self, tuning: &Tuning, free_bytes: u64) -> Vec<Entry> {
+        let mut entries = Vec::new();
+        while self.is_window_open(tuning) && self.in_flight_bytes < free_bytes {
+            let Some(entry) = self.propose_next(tuning) else { break };
+            self.in_flight_bytes += entry.value.len() as u64;
+            self.sent_rounds.push_back(self.resend_round);
+            entries.push(entry);
+        }
+        entries
+    }
+
+    /// The Accept for entries that this pipeline has returned, or that are chosen.
+    #[inline]
+    pub(super) fn accept(&self, entries: Vec<Entry>, floor: Slot) -> Accept {
+        self.phase2.accept(entries, floor)
+    }
+
+    /// The space in the window that remains after the queued commands.
+    pub(crate) fn free_space(&self, tuning: &Tuning) -> WindowSpace {
+        let queue_bytes = tuning.queue_bytes.saturating_sub(self.queued_bytes);
+        if !self.is_window_open(tuning) {
+            return WindowSpace { slot_bytes: 0, bytes: 0, queue_bytes };
+        }
+        let slots = tuning.slots_in_flight() - self.in_flight() as u64;
+        WindowSpace {
+            slot_bytes: slots.saturating_mul(tuning.batch_bytes).saturating_sub(self.queued_bytes),
+            bytes: (tuning.bytes_in_flight() - self.in_flight_bytes).saturating_sub(self.queued_bytes),
+            queue_bytes,
+        }
+    }
+
+    fn is_window_open(&self, tuning: &Tuning) -> bool {
+        (self.in_flight() as u64) < tuning.slots_in_flight()
+            && self.in_flight_bytes < tuning.bytes_in_flight()
+            && self.retained_bytes < tuning.retained_bytes
+    }
+
+    fn propose_next(&mut self, tuning: &Tuning) -> Option<Entry> {
+        if let Some(entry) = self.phase2.propose_required() {
+            return Some(entry);
+        }
+        let batch = self.next_batch(tuning)?;
+        Some(self.phase2.propose_new(batch))
+    }
+
+    fn next_batch(&mut self, tuning: &Tuning) -> Option<Value> {
+        self.queue.front()?;
+        let (batch, mut commands, mut bytes) = (&mut self.parts, 0, 0);
+        while let Some(queued) = self.queue.front() {
+            commands += u64::from(queued.count);
+            bytes += queued.commands.len() as u64;
+            if !batch.is_empty() && (commands > tuning.batch_commands || bytes > tuning.batch_bytes) {
+                break;
+            }
+            self.queued_bytes -= queued.commands.len() as u64;
+            self.opened_bytes += queued.commands.len() as u64;
+            batch.extend(self.queue.pop_front().map(|queued| queued.commands));
+        }
+        let Some(header) = self.header else { return Some(command::join(std::mem::take(batch))) };
+        let value = header.prepend_to(batch, &mut self.buffer);
+        batch.clear();
+        Some(value)
+    }
+
+    /// Counts the votes in a reply of this ballot, and advances the chosen prefix if it can.
+    pub fn count_votes(&mut self, voter: Voter, accepted: &Accepted, rosters: &Rosters) {
+        if self.phase2.ballot().is_none() {
+            // This pipeline comes from `Pipeline::new`, whose caller checks the ballot.
+            self.phase2.count_votes(voter, &Accepted { ballot: Ballot::NONE, ..accepted.clone() });
+        } else {
+            self.phase2.count_votes(voter, accepted);
+        }
+        self.advance_chosen(rosters);
+    }
+
+    /// Advances the chosen prefix over the slots for which a Phase-2 quorum has voted.
+    pub fn advance_chosen(&mut self, rosters: &Rosters) {
+        self.phase2.advance_chosen(rosters, |value| {
+            self.sent_rounds.pop_front();
+            self.in_flight_bytes -= value.len() as u64;
+            self.chosen_bytes += value.len() as u64;
+            self.retained_bytes += value.len() as u64;
+        });
+    }
+
+    /// Starts a resend round. Returns, for each acceptor, the slots that it hasn't voted on, that
+    /// aren't chosen, and that were sent before the previous round began.
+    pub fn resend(&mut self, rosters: &Rosters) -> BTreeMap<AcceptorId, Vec<Entry>> {
+        let round = self.resend_round;
+        let resends = self.unanswered(rosters, |sent| sent != round);
+        self.resend_round += 1;
+        self.last_round_bytes = std::mem::take(&mut self.opened_bytes);
+        resends
+    }
+
+    /// For each acceptor, the slots that it hasn't voted on and that aren't chosen.
+    pub fn resend_all(&mut self, rosters: &Rosters) -> BTreeMap<AcceptorId, Vec<Entry>> {
+        self.unanswered(rosters, |_| true)
+    }
+
+    /// `is_due` gets the resend round in which a slot was last sent.
+    fn unanswered(
+        &mut self,
+        rosters: &Rosters,
+        is_due: impl Fn(u64) -> bool,
+    ) -> BTreeMap<AcceptorId, Vec<Entry>> {
+        let acceptors = rosters.acceptors();
+        let mut resends: BTreeMap<AcceptorId, Vec<Entry>> = BTreeMap::new();
+        for ((slot, proposal), sent) in self.phase2.in_flight().iter().zip(&mut self.sent_rounds) {
+            if !is_due(*sent) || rosters.is_phase2(&proposal.voters) {
+                continue;
+            }
+
+            *sent = self.resend_round;
+            for acceptor in acceptors.iter().filter(|acceptor| lacks_vote(proposal, **acceptor, rosters)) {
+                let entry = Entry { slot: *slot, value: proposal.value.clone() };
+                resends.entry(*acceptor).or_default().push(entry);
+            }
+        }
+        resends
+    }
+
+    /// Fills the free slots up to `slot` with no-ops, because a read is waiting for that slot. An
+    /// earlier leader with a larger window may have left a vote beyond this leader's window. In
+    /// that case only the window is filled, and the learner asks again.
+    pub fn settle(&mut self, slot: Slot, tuning: &Tuning) {
+        self.phase2.fill_up_to(slot.min(self.chosen().plus(tuning.slots_in_flight())));
+    }
+
+    /// A chosen value, if it is still in memory.
+    pub fn retained(&self, slot: Slot) -> Option<&Value> {
+        self.phase2.chosen_values().get(&slot)
+    }
+
+    /// The retained values from `first` on, without a gap, up to `max_bytes` (the last one may
+    /// exceed that).
+    pub fn retained_run(&self, first: Slot, max_bytes: u64) -> Vec<Value> {
+        let (mut run, mut bytes, mut next) = (Vec::new(), 0, first);
+        for (slot, value) in self.phase2.chosen_values().range(first..) {
+            if *slot != next || bytes >= max_bytes {
+                break;
+            }
+            bytes += value.len() as u64 + 8;
+            next = slot.next();
+            run.push(value.clone());
+        }
+        run
+    }
+
+    /// Evicts the chosen values that all acceptors hold. When memory is short, also evicts those
+    /// that any active acceptor holds: the others can be healed from that acceptor, however far
+    /// they are behind.
+    pub fn evict(&mut self, held_by_all: Slot, held_by_any: Slot, tuning: &Tuning) {
+        while let Some((&oldest, _)) = self.phase2.chosen_values().first_key_value() {
+            let is_memory_short = self.retained_bytes > tuning.retained_bytes / 2;
+            if oldest > held_by_all && !(is_memory_short && oldest <= held_by_any) {
+                break;
+            }
+            self.retained_bytes -= self.phase2.evict_oldest().map_or(0, |value| value.len() as u64);
+        }
+    }
+
+    /// Empties the queue. Returns the sender and tag of each proposal that got no slot at all.
+    pub fn drain_queue(&mut self) -> Vec<(NodeId, u64)> {
+        self.queued_bytes = 0;
+        self.queue.drain(..).filter(|queued| queued.first).map(|queued| (queued.from, queued.tag)).collect()
+    }
+}
+
+/// Whether a disk that `acceptor` has in one of the rosters hasn't voted for the proposal.
+fn lacks_vote(proposal: &Proposal, acceptor: AcceptorId, rosters: &Rosters) -> bool {
+    let mut disks = rosters.all().filter_map(|roster| roster.disks.get(&acceptor));
+    disks.any(|disk| !proposal.voters.contains(&(acceptor, *disk)))
+}
