@@ -1,11 +1,12 @@
-//! The apply loop: takes chosen slots from the log and applies them to the state machine, in order
-//! and each once (S7), or replaces the whole state by a snapshot (I10).
+//! The apply loop, which passes chosen values from the log to the state machine. The log hands them
+//! out in slot order, each once (S7; see `replication/log/in_order.rs`).
 //!
-//! These are the only two ways in which the applied slot advances. Subsystems that depend on it
-//! have an `on_applied` and an `on_installed` handler, which [`ApplyLoop::apply`] and
-//! [`ApplyLoop::install`] call. The loop stops at a missing slot, while a corrupt store is being
-//! replaced, or for one of the reasons that [`Stall`] names. Chosen slots then wait in the log:
-//! this is the learner's backpressure on writers (I14).
+//! The applied slot advances in only two ways: [`ApplyLoop::apply`] applies one slot, and
+//! [`ApplyLoop::install`] replaces the whole state with another learner's snapshot. Each then
+//! notifies the subsystems that follow the applied slot, through `on_applied` or `on_installed`.
+//!
+//! The loop stops at a missing slot, while a corrupt store is being replaced, or for one of the
+//! reasons in [`Stall`]. Chosen slots then wait in the log, which puts backpressure on writers.
 
 mod observer;
 mod stall;
@@ -49,7 +50,8 @@ pub(crate) struct ApplyLoop<'a, S: Storage> {
 }
 
 impl<S: Storage> ApplyLoop<'_, S> {
-    /// Learns the chosen values of consecutive slots from `first` on, and applies what it can.
+    /// Adds the chosen values of consecutive slots, starting at `first`, and applies as many slots
+    /// as possible.
     pub(crate) fn learn(
         &mut self,
         from: NodeId,
@@ -61,6 +63,7 @@ impl<S: Storage> ApplyLoop<'_, S> {
             return Err(ProtocolViolation::new(from, "slots count from 1"));
         }
         let (mut values, mut prefetched) = (values.into_iter(), 0);
+
         for offset in 0.. {
             let slot = first.plus(offset);
             if S::IS_SLOW && offset >= prefetched && values.len() > 1 && slot == self.replication.log().next()
@@ -94,11 +97,12 @@ impl<S: Storage> ApplyLoop<'_, S> {
         }
     }
 
-    /// Whether the next slot may be applied. If not, acts on the reason.
+    /// Returns whether the next slot may be applied. Also reports a full storage, and fetches
+    /// missing lease owners.
     #[inline]
     fn may_apply(&mut self, effects: &mut Out) -> bool {
         let stall = Stall::find(self.state, self.replication, self.tombstones, self.history);
-        // These reasons leave open whether the storage is full.
+        // These stalls don't show whether the storage is full.
         if !matches!(
             stall,
             Some(Stall::TombstoneCollection | Stall::StorageScarce | Stall::UnsupportedClusterVersion)
@@ -111,7 +115,8 @@ impl<S: Storage> ApplyLoop<'_, S> {
         stall.is_none() && !self.snapshot_receiver.is_repairing()
     }
 
-    /// Only a peer's snapshot can supply the lease owners that this state lacks (S7).
+    /// Requests a snapshot from another learner, which is the only source of the lease owners that
+    /// this state lacks.
     #[cold]
     fn fetch_lease_owners(&mut self, effects: &mut Out) {
         if !self.snapshot_receiver.needs_snapshot() {
@@ -124,8 +129,8 @@ impl<S: Storage> ApplyLoop<'_, S> {
         }
     }
 
-    /// The next slot has a cluster version that the replicated state doesn't have yet. Returns
-    /// whether this release can apply it (S7).
+    /// Prepares for a slot whose cluster version differs from that of the replicated state. If this
+    /// release doesn't support that version, stops the process and returns false.
     fn enter_version(&mut self, slot: Slot, version: ClusterVersion, effects: &mut Out) -> bool {
         if version > ClusterVersion::V1 {
             self.state.version = self.state.version.max(Some(version));
@@ -174,19 +179,21 @@ impl<S: Storage> ApplyLoop<'_, S> {
         self.watches.on_applied(previous_revision, self.history, self.admission, state, effects);
     }
 
-    /// Replaces the replicated state by a peer's snapshot, whole and at once (I10), unless the
-    /// state is as new already (S7). Waiting reads are answered from the new state at the end of
-    /// the batch (S10).
+    /// Replaces the replicated state with another learner's snapshot, in one step. A snapshot that
+    /// isn't newer than the state is dropped, because the applied slot never decreases. Waiting
+    /// reads are answered from the new state at the end of the batch.
     pub(crate) fn install(&mut self, machine: StateMachine<S>, effects: &mut Out) {
         let (before, slot) = (self.state.machine.applied(), machine.applied());
         self.replication.on_progress();
-        // An idle learner is repaired by a snapshot of its own slot.
+        // If no slot was chosen during a repair, the snapshot has the same slot as the corrupt
+        // state.
         let is_idle_repair = self.snapshot_receiver.is_repairing() && slot == before;
         self.snapshot_receiver.finish(self.replication.log().known());
         if slot <= before && !is_idle_repair {
             // Slots from the log have overtaken the snapshot.
             return warn!(%slot, applied = %before, "drops a snapshot that is older than its own state");
         }
+
         info!(%before, %slot, "installed a peer's state");
         if machine.cluster_version() > self.state.machine.cluster_version() {
             self.state.version = self.state.version.max(machine.cluster_version());
@@ -208,10 +215,11 @@ impl<S: Storage> ApplyLoop<'_, S> {
         self.run(effects);
     }
 
-    /// Checks that the log and the subsystems agree with the state machine on what is applied.
+    /// Checks that the log, the subsystems and the state machine agree on the applied slot.
     pub(crate) fn assert_invariants(&self) {
         let (applied, next) = (self.state.machine.applied(), self.replication.log().next());
-        // A slot of an unsupported version has left the log unapplied, and the process is halting.
+        // A slot of an unsupported version is taken from the log but not applied, and the process
+        // then stops.
         let is_halting = self.state.version > Some(ClusterVersion::NEWEST);
         assert!(
             next == applied.next() || is_halting,

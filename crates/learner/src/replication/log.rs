@@ -2,13 +2,17 @@
 //! peers.
 //!
 //! Values above a missing slot wait in a buffer. If it overflows, the highest are dropped and
-//! fetched again later. Upholds S7: slots are handed out in order, each once. A second, different
-//! value for a slot is an error.
+//! fetched again later. A second, different value for a slot is an error. `log/in_order.rs` hands
+//! the slots out in order, each once (S7).
 
-use std::collections::{BTreeMap, VecDeque};
+mod in_order;
+
+use std::collections::VecDeque;
 
 use synod_protocol::message::{Fetch, Fetched};
 use synod_protocol::{Slot, SlotRange, Value};
+
+use in_order::InOrder;
 
 /// Bytes that a slot costs beside its value, so that noops count too.
 pub(super) const SLOT_OVERHEAD_BYTES: u64 = 64;
@@ -19,10 +23,8 @@ pub(crate) struct ConflictingValue(pub(crate) Slot);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Log {
-    /// The first slot that wasn't handed out yet.
-    next: Slot,
-    /// Chosen values from `next` on, which wait for a missing slot or for a stall to end.
-    buffer: BTreeMap<Slot, Value>,
+    /// Chosen values that wait for a missing slot or for a stall to end.
+    buffer: InOrder,
     buffered_bytes: u64,
     /// The limit of `buffered_bytes`.
     max_buffer_bytes: u64,
@@ -42,8 +44,7 @@ impl Log {
     /// Every slot below `next` is applied.
     pub(super) fn new(next: Slot, max_buffer_bytes: u64, max_tail_bytes: u64) -> Log {
         Log {
-            next,
-            buffer: BTreeMap::new(),
+            buffer: InOrder::new(next),
             buffered_bytes: 0,
             max_buffer_bytes,
             known: next.previous(),
@@ -61,7 +62,7 @@ impl Log {
 
     /// The first slot that is missing or waits to be applied.
     pub(crate) fn next(&self) -> Slot {
-        self.next
+        self.buffer.next()
     }
 
     /// Every slot up to `slot` is chosen.
@@ -85,30 +86,29 @@ impl Log {
 
     /// Adds a chosen value. A slot that was learned before changes nothing.
     pub(super) fn learn(&mut self, slot: Slot, value: Value) -> Result<(), ConflictingValue> {
-        let learned = if slot < self.next { self.applied_value(slot) } else { self.buffer.get(&slot) };
+        let learned =
+            if slot < self.next() { self.applied_value(slot) } else { self.buffer.waiting().get(&slot) };
         if learned.is_some_and(|learned| *learned != value) {
             return Err(ConflictingValue(slot));
         }
-        if slot < self.next || learned.is_some() {
+        let bytes = cost(&value);
+        if !self.buffer.learn(slot, value) {
             return Ok(());
         }
         self.advance_known(slot);
-        self.buffered_bytes += cost(&value);
-        self.buffer.insert(slot, value);
+        self.buffered_bytes += bytes;
         // Always keep the lowest, however large: it may be the next to apply.
-        while self.buffered_bytes > self.max_buffer_bytes && self.buffer.len() > 1 {
+        while self.buffered_bytes > self.max_buffer_bytes && self.buffer.waiting().len() > 1 {
             self.is_far_behind = true;
-            self.buffered_bytes -= self.buffer.pop_last().map_or(0, |(_, dropped)| cost(&dropped));
+            self.buffered_bytes -= self.buffer.discard_highest().map_or(0, |dropped| cost(&dropped));
         }
         Ok(())
     }
 
     /// Hands out the next slot, if its value is here.
     pub(super) fn take_next(&mut self) -> Option<(Slot, Value)> {
-        let slot = self.next;
-        let value = self.buffer.remove(&slot)?;
+        let (slot, value) = self.buffer.take_next()?;
         self.buffered_bytes -= cost(&value);
-        self.next = slot.next();
         self.tail_bytes += cost(&value);
         self.tail.push_back(value.clone());
         while self.tail_bytes > self.max_tail_bytes {
@@ -119,23 +119,21 @@ impl Log {
 
     /// The value of the next slot, if it has come.
     pub(crate) fn peek(&self) -> Option<&Value> {
-        self.buffer.get(&self.next)
+        self.buffer.waiting().get(&self.next())
     }
 
     /// A snapshot was installed: every slot below `next` is applied.
     pub(super) fn skip_to(&mut self, next: Slot) {
-        let kept = self.buffer.split_off(&next);
-        self.buffer = kept;
-        self.buffered_bytes = self.buffer.values().map(cost).sum();
-        self.next = next;
+        self.buffer.skip_to(next);
+        self.buffered_bytes = self.buffer.waiting().values().map(cost).sum();
         self.advance_known(next.previous());
         (self.tail, self.tail_bytes) = (VecDeque::new(), 0);
     }
 
     /// The lowest run of slots that are chosen and missing.
     pub(super) fn gap(&self) -> Option<SlotRange> {
-        let before_waiting = self.buffer.first_key_value().map(|(slot, _)| slot.previous());
-        SlotRange::new(self.next, before_waiting.unwrap_or(self.known))
+        let before_waiting = self.buffer.waiting().first_key_value().map(|(slot, _)| slot.previous());
+        SlotRange::new(self.next(), before_waiting.unwrap_or(self.known))
     }
 
     /// Answers a peer's Fetch from the tail: consecutive values, at least one, until `chunk_bytes`
@@ -159,18 +157,18 @@ impl Log {
             })
             .cloned()
             .collect();
-        Fetched { first: fetch.first, values, held: self.next.previous(), floor }
+        Fetched { first: fetch.first, values, held: self.next().previous(), floor }
     }
 
     /// The first slot of the tail, or the next slot to apply if the tail is empty.
     pub(crate) fn tail_first(&self) -> Slot {
-        Slot(self.next.0 - self.tail.len() as u64)
+        Slot(self.next().0 - self.tail.len() as u64)
     }
 
     pub(super) fn assert_invariants(&self) {
-        let (next, lowest) = (self.next, self.buffer.keys().next());
+        let (next, lowest) = (self.next(), self.buffer.waiting().keys().next());
         assert!(lowest.is_none_or(|lowest| *lowest >= next), "S7: {lowest:?} is buffered below slot {next}");
-        let (counted, actual) = (self.buffered_bytes, self.buffer.values().map(cost).sum::<u64>());
+        let (counted, actual) = (self.buffered_bytes, self.buffer.waiting().values().map(cost).sum::<u64>());
         assert!(counted == actual, "I14: buffered values count as {counted} bytes, but take {actual}");
     }
 
@@ -229,7 +227,7 @@ mod tests {
     fn the_highest_are_dropped_when_too_much_waits_above_a_gap() {
         let (mut log, taken) = log([5, 9, 4, 3, 8, 2], 3, 9);
         assert_eq!(taken, Vec::<u64>::new());
-        assert_eq!(log.buffer.keys().map(|slot| slot.0).collect::<Vec<_>>(), [2, 3, 4]);
+        assert_eq!(log.buffer.waiting().keys().map(|slot| slot.0).collect::<Vec<_>>(), [2, 3, 4]);
         assert_eq!((log.gap(), log.known()), (SlotRange::new(Slot(1), Slot(1)), Slot(9)));
         log.learn(Slot(1), value(1)).unwrap();
         while log.take_next().is_some() {}
