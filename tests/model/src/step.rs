@@ -52,7 +52,7 @@ pub(crate) enum Event {
     Run(u32),
 }
 
-/// An invariant of tests/README.md, or something else that must not happen.
+/// An invariant of deploy/docs/specification.md, or something else that must not happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Rule {
     /// At most one value is chosen for a slot, and higher ballots use only that value.

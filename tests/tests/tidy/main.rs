@@ -10,6 +10,7 @@
 mod compat;
 mod dials;
 mod files;
+mod paxos_core;
 mod readmes;
 mod structure;
 

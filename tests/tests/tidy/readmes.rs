@@ -8,10 +8,12 @@ use crate::{hold, rust_files};
 
 /// The folder of the manual.
 const MANUAL: &str = "deploy/docs/";
+/// The page that defines the rules.
+const SPECIFICATION: &str = "deploy/docs/specification.md";
 
 /// Each safety rule has a line of its own, `| S4 | ...`, and a test `s4_...`.
 fn safety_rules_are_tested(files: &Files) -> Vec<String> {
-    let page = files.get("tests/README.md").map(String::as_str).unwrap_or_default();
+    let page = files.get(SPECIFICATION).map(String::as_str).unwrap_or_default();
     let mut tests = BTreeSet::new();
     for (_, text) in rust_files(files) {
         let code = code_of(text);
@@ -25,7 +27,7 @@ fn safety_rules_are_tested(files: &Files) -> Vec<String> {
     let mut complaints = Vec::new();
     for rule in 1..=13 {
         if !page.lines().any(|line| line.starts_with(&format!("| S{rule} |"))) {
-            complaints.push(format!("tests/README.md: no line for S{rule}: what it says, and who holds it"));
+            complaints.push(format!("{SPECIFICATION}: no row for S{rule}"));
         }
         if !tests.contains(&format!("s{rule}")) {
             complaints.push(format!("S{rule}: no test named s{rule}_..."));
@@ -44,8 +46,45 @@ fn every_safety_rule_has_a_line_and_a_test() {
         "//! Tests.\n{tests}#[tokio::test(flavor = \"x\")]\nasync fn s10_holds() {{}}\n#[test]\nfn s11_holds() {{}}\n\
          // fn s1_is_only_spoken_of()\nfn s12_is_no_test() {{}}"
     );
-    let bad = [("tests/README.md", page.as_str()), ("crates/acceptor/src/tests.rs", tests.as_str())];
+    let bad = [(SPECIFICATION, page.as_str()), ("crates/acceptor/src/tests.rs", tests.as_str())];
     hold(safety_rules_are_tested, &bad, 3);
+}
+
+/// Each function that the specification links to is in that file, and each named test exists.
+fn specification_names_real_functions(files: &Files) -> Vec<String> {
+    let defines =
+        |text: &str, name: &str| ["(", "<"].iter().any(|next| text.contains(&format!("fn {name}{next}")));
+
+    let mut complaints = Vec::new();
+    for row in files[SPECIFICATION].lines().filter(|line| line.starts_with("| ")) {
+        for link in row.split("[`").skip(1) {
+            let Some((name, rest)) = link.split_once("`](") else { continue };
+            let path = target(SPECIFICATION, rest.split(')').next().unwrap_or_default());
+            if !files.get(&path).is_some_and(|text| defines(text, name)) {
+                complaints.push(format!("{SPECIFICATION}: {path} has no function {name}"));
+            }
+        }
+
+        let last_cell = row.strip_suffix("` |").and_then(|row| row.rsplit_once("| `"));
+        if let Some((_, test)) = last_cell
+            && !rust_files(files).any(|(_, text)| defines(text, test))
+        {
+            complaints.push(format!("{SPECIFICATION}: there is no test {test}"));
+        }
+    }
+    complaints
+}
+
+#[test]
+fn the_functions_and_tests_in_the_specification_exist() {
+    let page = "| S1 | x | [`kept`](../../crates/a.rs), [`moved`](../../crates/a.rs) | `s1_kept` |\n\
+                | S2 | x | [`kept`](../../crates/a.rs) | `s2_renamed` |";
+    let bad = [
+        (SPECIFICATION, page),
+        ("crates/a.rs", "fn kept<T>() {}"),
+        ("b.rs", "fn moved() {} fn s1_kept() {}"),
+    ];
+    hold(specification_names_real_functions, &bad, 2);
 }
 
 /// The targets of a page's links inside the project: of `[name](path)`, and of `[name]: path` on
