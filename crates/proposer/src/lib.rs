@@ -489,14 +489,6 @@ impl Proposer {
             }
         }
     }
-
-    // Operators' requests.
-
-    fn on_status(&self, from: ClientId, request: u64, effects: &mut Out) {
-        let status =
-            self.phase.status(&self.subscribers, &self.election, self.intake.fair_queue.queued_bytes());
-        effects.send(from, ToClient::Status { request, status: Status::Proposer(status) });
-    }
 }
 
 fn ignore_stale(from: AcceptorId, what: &str) {
@@ -554,7 +546,11 @@ impl Role for Proposer {
                 );
                 effects.send(from, ToClient::Change { request, change });
             }
-            (ToProposer::Status { request }, NodeId::Client(from)) => self.on_status(from, request, effects),
+            (ToProposer::Status { request }, NodeId::Client(from)) => {
+                let waiting_bytes = self.intake.fair_queue.queued_bytes();
+                let status = self.phase.status(&self.subscribers, &self.election, waiting_bytes);
+                effects.send(from, ToClient::Status { request, status: Status::Proposer(status) });
+            }
             (
                 ToProposer::Promise(_)
                 | ToProposer::Nack { .. }
