@@ -8,7 +8,7 @@
 //! through `self.durable`. Its `head()` has the promised ballot and the held prefix: the slot up to
 //! which this acceptor knows that all slots are chosen.
 //!
-//! The handlers are generic over the timer type `T`, so they can't set a timer. Failure detection,
+//! The handlers set no timers, so they are generic over the timer type `T`. Failure detection,
 //! disk space and the batching of replies are in `acceptor.rs`, which can only read the state.
 
 mod disk;

@@ -2,8 +2,8 @@
 //! argument in numbered steps.
 //!
 //! Upholds S4 and the first half of S6. Lamport, "Paxos Made Simple" (2001), section 2.2, for a
-//! log: acceptors report its older part as a held prefix, not as votes. Collecting the promises is
-//! [`crate::Phase1`]'s work.
+//! log: acceptors report its older part as a held prefix, not as votes. This is part 9 of the Paxos
+//! core. Part 8, `phase1.rs`, collects the promises and gives an example.
 
 use std::collections::BTreeMap;
 
