@@ -10,7 +10,7 @@ use synod_protocol::tuning::Tuning;
 use crate::backpressure::{busy, refuse};
 use crate::config::Config;
 use crate::fair_queue::{Admission, FairQueue};
-use crate::leader::phase2::Pipeline;
+use crate::leader::pipeline::Pipeline;
 use crate::renewals::DelayedRenewals;
 use crate::timer::Out;
 use write_stall::WriteStall;
@@ -104,7 +104,7 @@ impl Intake {
     /// Refuses all proposals of which no command has a slot.
     pub(crate) fn refuse_all(&mut self, pipeline: &mut Pipeline, reason: ProposeRefusal, effects: &mut Out) {
         self.renewals = DelayedRenewals::default();
-        self.write_stall = WriteStall::default();
+        self.write_stall.on_interrupted();
         for (from, tag) in pipeline.drain_queue().into_iter().chain(self.fair_queue.drain()) {
             refuse(from, tag, reason, effects);
         }

@@ -12,7 +12,7 @@ mod verdict;
 
 use std::time::Duration;
 
-use synod_simulator::batch::run_all;
+use synod_simulator::batch::{hash_all, run_all};
 use synod_simulator::{Plan, run};
 
 /// Seeds that run by default; `scripts/check.sh` runs more.
@@ -21,6 +21,8 @@ const SEEDS: u64 = 100;
 const MANY_SEEDS: u64 = 1_000;
 /// They run too, for a path that only about one seed in a thousand takes.
 const RARE_SEEDS: std::ops::Range<u64> = 1_951..1_976;
+/// Seeds that have found a bug which the seeds above miss.
+const REGRESSION_SEEDS: [u64; 2] = [20_270_104_158, 20_270_107_941];
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect(name))
@@ -54,6 +56,13 @@ fn s1_to_s12_every_promise_is_kept_whatever_the_seed() {
 }
 
 #[test]
+fn seeds_that_have_found_a_bug_pass() {
+    for seed in REGRESSION_SEEDS {
+        assert_eq!(run(&Plan::draw(seed), None).violation, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_seed_gives_the_same_run_to_the_last_message() {
     let trace = |seed| {
         let mut lines = Vec::new();
@@ -66,4 +75,13 @@ fn a_seed_gives_the_same_run_to_the_last_message() {
         assert_ne!(first.0, trace(seed + 1).0);
         assert!(first.2.len() as u64 > first.1 / 4, "the story is told");
     }
+}
+
+#[test]
+fn the_digests_of_a_range_are_those_of_its_single_runs_in_order() {
+    let mut digests = Vec::new();
+    hash_all(1..4, 3, |outcome| digests.push((outcome.seed, outcome.trace_hash)));
+
+    let single = |seed| (seed, run(&Plan::draw(seed), Some(&mut |_| {})).trace_hash);
+    assert_eq!(digests, [1, 2, 3].map(single));
 }
