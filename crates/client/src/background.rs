@@ -1,10 +1,13 @@
-//! What the clones of a client share: renewing its leases, the cleanups that release locks, and the
-//! queues of calls that contend for a key.
+//! The background state that all clones of a client share: lease renewal, cleanups, and the queues
+//! in which counter additions and transactions wait for a contended key. This module also spawns
+//! the *driver*, the task that sends the client's requests to the cluster.
 //!
-//! A cleanup is an idempotent write that revokes a lease or removes a ticket from a wait queue. It
-//! is retried until the cluster has answered it, and [`Client::close`](crate::Client::close) waits
-//! for it. A program that returns from `main` stops the runtime before any task can send a cleanup,
-//! so the last cleanups are sent from a thread of their own.
+//! A *cleanup* is an idempotent write that revokes a lease, or removes a waiter from a lock's
+//! queue. It is retried until the cluster replies, and [`Client::close`](crate::Client::close)
+//! waits for it.
+//!
+//! If a program returns from `main`, its tokio runtime stops before any task can send the remaining
+//! cleanups. They are then sent from a separate thread.
 
 mod additions;
 mod lease_renewal;
@@ -36,9 +39,10 @@ use lease_renewal::{LeaseRenewer, TrackedLease};
 pub(crate) use lease_renewal::{LeaseStatus, LossPolicy, renew_leases};
 use retry_queues::RetryQueues;
 
-/// The pause before a failed call is retried.
+/// The pause before a failed request is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long all cleanups together may block after the client's runtime has stopped.
+/// The total time for which sending cleanups may block the program after the client's runtime has
+/// stopped.
 const MAX_BLOCKING_CLEANUP: Duration = Duration::from_secs(2);
 
 /// The background state that all clones of a client share.
@@ -48,16 +52,18 @@ pub(crate) struct Background {
     leases: LeaseRenewer,
     additions: Additions,
     retry_queues: RetryQueues,
-    /// Whether `close` has begun. `close` then waits until all receivers are dropped.
+    /// Whether `close` has begun. `close` waits until all receivers of this channel are dropped, so
+    /// a task can delay `close` by holding a receiver.
     closing: fifo_watch::Sender<bool>,
     cleanups: Mutex<Cleanups>,
-    /// The cluster and the actor with which to connect again after the runtime has stopped.
+    /// The settings for connecting again after the runtime has stopped: the cluster, and the user
+    /// on whose behalf the client acts.
     cluster: Cluster,
     actor: Option<Actor>,
     affiliation: Arc<Affiliation>,
 }
 
-// A panic leaves none of this half changed, and programs may pass a client to `catch_unwind`.
+// A panic never leaves this state partly updated, and programs may pass a client to `catch_unwind`.
 impl UnwindSafe for Background {}
 impl RefUnwindSafe for Background {}
 
@@ -68,21 +74,25 @@ impl fmt::Debug for Background {
 }
 
 enum Cleanups {
-    /// Tasks send the cleanups.
+    /// The runtime is running, and its tasks send the cleanups.
     Running {
-        /// The cleanups without a reply, by their ids.
+        /// The cleanups that have had no reply yet, by their IDs.
         pending: BTreeMap<u64, Operation<Bytes>>,
         last_id: u64,
-        /// The leases that `close` is revoking. Their handles count them as ended when it is done.
+        /// The leases that `close` is revoking. Dropping a `TrackedLease` reports to its holder
+        /// that the lease has ended, so they are kept here until `close` stops waiting for the
+        /// cleanups.
         revoking: Vec<TrackedLease>,
     },
-    /// The runtime has stopped. Cleanups may block for this much longer.
+    /// The runtime has stopped, so sending a cleanup blocks the thread. The duration is the unused
+    /// part of `MAX_BLOCKING_CLEANUP`.
     Stopped(Duration),
     /// `close` has stopped waiting for cleanups, and no more are sent.
     Closed,
 }
 
-/// Lives in the driver's task, so that it is dropped when the driver ends or its runtime stops.
+/// A guard whose `drop` stops lease renewal and sends the remaining cleanups. The driver's task
+/// owns the guard, so the guard is dropped when the driver ends or the runtime stops.
 struct ShutdownGuard {
     background: Arc<Background>,
     _renewal_task: JoinSet<()>,
@@ -90,8 +100,8 @@ struct ShutdownGuard {
 
 impl Drop for ShutdownGuard {
     fn drop(&mut self) {
-        // A lock holder on another thread may still be at work, so a lease is revoked only when its
-        // handle is dropped.
+        // Stop renewing the leases, but don't revoke them. A lock holder on another thread may
+        // still be working, so a lease is revoked only when its handle is dropped.
         drop(self.background.leases.stop());
         let mut cleanups = self.background.cleanups();
         if let Cleanups::Running { pending, .. } = &mut *cleanups {
@@ -133,6 +143,7 @@ impl Background {
             actor: actor.clone(),
             affiliation,
         });
+
         let (driver, handle) = Driver::new(cluster, deadline, actor);
         let (mut renewal_task, shared, weak) = (JoinSet::new(), Arc::clone(&background), handle.downgrade());
         renewal_task.spawn(host::inherit(async move { shared.leases.run(weak).await }));
@@ -165,7 +176,7 @@ impl Background {
         self.cleanups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a cleanup waits for its reply.
+    /// Whether any cleanup is waiting for its reply.
     pub(crate) fn has_cleanups(&self) -> bool {
         matches!(&*self.cleanups(), Cleanups::Running { pending, .. } if !pending.is_empty())
     }
@@ -176,7 +187,7 @@ impl Background {
         let _stopped = self.runtime.spawn(async { tokio::time::sleep(RETRY_PAUSE).await }).await;
     }
 
-    /// Sends an idempotent write until the cluster answers it, without waiting for that.
+    /// Sends an idempotent write in the background, and retries it until the cluster replies.
     pub(crate) fn clean_up(self: &Arc<Self>, driver: &DriverHandle, operation: Operation<Bytes>) {
         let mut cleanups = self.cleanups();
         let id = match &mut *cleanups {
@@ -192,13 +203,16 @@ impl Background {
         };
         let delays_close = self.closing.subscribe();
         drop(cleanups);
+
         let (background, driver) = (Arc::clone(self), driver.with_deadline(DEFAULT_DEADLINE));
-        // The first attempt is queued here, before any later call of the program.
+        // Queue the first attempt before spawning the task, so that it precedes any later request
+        // from the program.
         let mut attempt = driver.submit_write(operation.clone());
         self.runtime.spawn(async move {
             loop {
                 match async { attempt?.await.unwrap_or(Err(CallError::Unknown)) }.await {
-                    // The cleanup stays pending, in case the runtime is stopping.
+                    // Leave the cleanup in `pending`. If the runtime is stopping, `ShutdownGuard`
+                    // will send it.
                     Err(CallError::Failed(Failure::Closed)) => return,
                     Err(error) if error.is_transient() => tokio::time::sleep(RETRY_PAUSE).await,
                     Ok(_) | Err(_) => break,
@@ -212,12 +226,14 @@ impl Background {
         });
     }
 
-    /// Sends cleanups through a new driver on a new thread. Returns what remains of `time`.
+    /// Sends cleanups through a new driver on a new thread, and blocks for up to `time`. Returns
+    /// the unused part of `time`.
     fn send_blocking(&self, operations: Vec<Operation<Bytes>>, time: Duration) -> Duration {
-        // No other thread reaches the network of a virtual host.
+        // Send nothing in a simulated cluster, whose network another thread can't reach.
         if operations.is_empty() || time.is_zero() || self.runtime.is_virtual() {
             return time;
         }
+
         let started_at = Instant::now();
         let send = async || {
             let (_background, driver) = Background::spawn(self.cluster.clone(), self.actor.clone(), time);
@@ -226,10 +242,11 @@ impl Background {
         };
         let run = || {
             let Ok(runtime) = Builder::new_current_thread().enable_all().build() else { return };
-            // Whatever a failed cleanup leaves behind is removed when its lease expires.
+            // If a cleanup fails, its keys are still deleted when their lease expires.
             let _failed = runtime.block_on(send());
             host::shut_down(runtime);
         };
+
         std::thread::scope(|scope| drop(std::thread::Builder::new().spawn_scoped(scope, run)));
         time.saturating_sub(started_at.elapsed())
     }
@@ -238,19 +255,20 @@ impl Background {
         *self.closing.borrow()
     }
 
-    /// Makes `close` wait until the returned receiver is dropped. Its value turns true when `close`
-    /// begins. Returns nothing if `close` has begun already.
+    /// Makes `close` wait until the returned receiver is dropped. The receiver's value becomes true
+    /// when `close` begins. Returns `None` if `close` has already begun.
     pub(crate) fn delay_close(&self) -> Option<fifo_watch::Receiver<bool>> {
         Some(self.closing.subscribe()).filter(|is_closing| !*is_closing.borrow())
     }
 
-    /// Makes every `lost()` return, and then begins to revoke the leases that this client renews.
-    /// Returns false if the client was closed before, or its runtime has stopped.
+    /// Reports all leases that this client renews as lost to their holders, and then begins to
+    /// revoke them. Returns false if the client was closed before, or its runtime has stopped.
     pub(crate) fn begin_close(self: &Arc<Self>, driver: &DriverHandle) -> bool {
         let is_running = matches!(*self.cleanups(), Cleanups::Running { .. });
         if !is_running || self.closing.send_replace(true) {
             return false;
         }
+
         let leases = self.leases.stop();
         leases.iter().for_each(|lease| self.clean_up(driver, Operation::Revoke { lease: lease.id() }));
         if let Cleanups::Running { revoking, .. } = &mut *self.cleanups() {
@@ -259,7 +277,8 @@ impl Background {
         true
     }
 
-    /// Waits for the cleanups, and takes no more after that. Returns whether all were answered.
+    /// Waits up to `deadline` for the pending cleanups, and accepts no new cleanups afterwards.
+    /// Returns whether all of them were answered.
     pub(crate) async fn finish_cleanups(&self, deadline: Duration) -> bool {
         let _timed_out = timeout(deadline, self.closing.closed()).await;
         let cleanups = std::mem::replace(&mut *self.cleanups(), Cleanups::Closed);

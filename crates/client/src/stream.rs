@@ -1,7 +1,8 @@
 //! Turns a type with an `async fn next` into a [`Stream`](futures::Stream).
 //!
-//! Lists, watches and observers don't implement the trait themselves: where `StreamExt` is in
-//! scope, its `count` would shadow that of a list.
+//! Lists, watches and election observers use this instead of implementing `Stream` themselves. If
+//! they implemented it, `StreamExt::count` would shadow `List::count` wherever `StreamExt` is in
+//! scope.
 
 use std::time::Duration;
 
@@ -11,14 +12,17 @@ use tokio::time::Instant;
 use crate::clock::sleep_until;
 use crate::outcome::CallError;
 
-/// The time between two errors of a stream while a backup is being restored.
+/// How long a stream pauses before it yields an error that was caused by a restore in progress.
 const LOADING_PAUSE: Duration = Duration::from_millis(500);
 
-/// The items that `next` takes from `source`. The stream ends after the last one, or after an error
-/// of which `goes_on` says no. It keeps the call in flight, so its `next` is cancel-safe.
+/// Returns a stream of the items that `next` reads from `source`. The stream ends after the last
+/// item, or after an error for which `should_continue` returns false.
+///
+/// `StreamExt::next` on the result is cancel-safe, because the request in flight is stored in the
+/// stream.
 pub(crate) fn until_error<S, T, F>(
     source: S,
-    goes_on: fn(&CallError) -> bool,
+    should_continue: fn(&CallError) -> bool,
     next: impl Fn(S) -> F + Send + 'static,
 ) -> BoxStream<'static, Result<T, CallError>>
 where
@@ -30,11 +34,12 @@ where
         let call = source.map(&next);
         async move {
             let (item, source) = call?.await;
-            // Unlike other errors after which a stream goes on, this one hasn't taken a deadline.
-            if item.as_ref().is_err_and(|error| error.is_loading() && goes_on(error)) {
+            // During a restore, requests fail immediately instead of at their deadline, so pause to
+            // avoid a busy loop.
+            if item.as_ref().is_err_and(|error| error.is_loading() && should_continue(error)) {
                 sleep_until(Instant::now() + LOADING_PAUSE).await;
             }
-            let source = item.as_ref().err().is_none_or(goes_on).then_some(source);
+            let source = item.as_ref().err().is_none_or(should_continue).then_some(source);
             Some((item.transpose()?, source))
         }
     };

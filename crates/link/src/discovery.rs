@@ -1,8 +1,10 @@
-//! Member discovery for clients: finds the cluster that the caller means, and its current members.
-//! Both may have changed since its file was written.
+//! Member discovery for clients: finds the cluster that the client intends to use, and that
+//! cluster's current members. Both may have changed since the cluster file was written.
 //!
-//! Upholds S13: each dial has a [`Scope`], and hands out no connection to a cluster outside it.
-//! Whenever an answer leaves a doubt, a [`Survey`] asks all known addresses.
+//! This upholds rule S13: a request is answered by the intended cluster, or not at all. Each dial
+//! has a [`Scope`], and never returns a connection to a cluster outside that scope. The client's
+//! `Affiliation` records which cluster it has chosen. If a dial reaches an unexpected cluster, a
+//! [`Survey`] asks all known addresses which cluster runs there, and the client chooses again.
 
 use std::io;
 use std::sync::Arc;
@@ -20,44 +22,48 @@ use crate::handshake::exchange_hellos;
 use crate::host;
 use crate::survey::{Encounter, Survey, last_call};
 
-/// How long only the cluster file's address of a node is tried, if the roster has another.
+/// If the cluster file and the roster have different addresses for a node, the file's address is
+/// tried alone for this long.
 const HEAD_START: Duration = Duration::from_millis(50);
 
 /// The clusters that a dial may reach.
 #[derive(Clone, Debug)]
 pub enum Scope {
-    /// Only the one that the caller means.
+    /// Only the cluster that the client belongs to.
     Own(Arc<Affiliation>),
-    /// Whatever runs at an address, as a formation or a diagnosis needs it.
+    /// Any cluster that runs at the address. Formation and diagnostics need this.
     AnyCluster,
 }
 
 impl Scope {
-    /// The scope that `cluster` has carried through a released signature.
+    /// The scope that is attached to `cluster`. Without an attachment, any cluster may be reached.
     pub fn of(cluster: &Cluster) -> Scope {
         Affiliation::of(cluster).map_or(Scope::AnyCluster, Scope::Own)
     }
 
-    /// `cluster` with this scope, for a released signature.
+    /// Returns a copy of `cluster` with this scope attached. Some functions of the public API need
+    /// the scope, but can't gain a parameter for it, so they take it from their `Cluster`.
     pub fn attached_to(&self, cluster: &Cluster) -> Cluster {
         self.affiliation().map_or_else(|| cluster.with_attachment(None), |own| own.attached_to(cluster))
     }
 
-    /// The caller's affiliation, if it keeps to one cluster.
+    /// The client's affiliation, if the scope is limited to one cluster.
     pub fn affiliation(&self) -> Option<&Arc<Affiliation>> {
         if let Scope::Own(affiliation) = self { Some(affiliation) } else { None }
     }
 
-    /// Connects to the node that `hello` is for.
+    /// Connects to the node `hello.to`, and sends `hello` as the first frame.
     pub async fn dial(&self, cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
         let began = Instant::now();
-        // The box keeps callers' futures far from the compiler's limit of nesting.
+        // Box the future. Otherwise the futures of the calling functions would come close to the
+        // compiler's limit on type nesting.
         let link = Box::pin(exchange_hellos(cluster, hello, timeout)).await?;
         let (Scope::Own(affiliation), Some(theirs)) = (self, link.profile()) else { return Ok(link) };
         let address = cluster.address(hello.to).unwrap_or_default();
 
         if affiliation.is_of_server() {
-            // The objection below reports a timeout.
+            // A client inside a server uses that server's cluster, so wait until the server knows
+            // it. After a timeout, `objection_to` below fails the dial.
             let _ = tokio::time::timeout(timeout.saturating_sub(began.elapsed()), affiliation.bound()).await;
         } else {
             if link.reader.introduction().is_some_and(|introduction| affiliation.agrees_with(introduction)) {
@@ -65,14 +71,15 @@ impl Scope {
             }
             if affiliation.id() != Some(theirs.id) {
                 let survey = Survey::new(Arc::clone(affiliation), cluster, hello.from, timeout);
-                let met = Encounter { node: hello.to, address: address.into(), cluster: theirs.clone() };
-                // In a task, it comes to an end even if every dial is given up sooner.
-                host::spawn(survey.explain(met, began)).await.map_err(io::Error::other)?;
+                let encounter =
+                    Encounter { node: hello.to, address: address.into(), cluster: theirs.clone() };
+                // A separate task lets the survey finish even if every dial is cancelled first.
+                host::spawn(survey.run_after_encounter(encounter, began)).await.map_err(io::Error::other)?;
             }
         }
 
         let Some(why) = affiliation.objection_to(&theirs) else { return Ok(link) };
-        affiliation.log_stranger(address, &theirs);
+        affiliation.log_foreign_cluster(address, &theirs);
         Err(io::Error::other(why).into())
     }
 
@@ -101,11 +108,14 @@ impl Scope {
                 if rank > 0 {
                     tokio::time::sleep(HEAD_START).await;
                 }
-                // Both addresses may lead to one process, which admits each client id only once.
+                // Each attempt uses a different client ID. Both addresses may lead to the same
+                // process, which would refuse a second connection with the same ID.
                 let link =
                     self.dial(cluster, &Hello::new(ClientId(from.0 ^ rank), to, cluster), timeout).await?;
                 if is_elsewhere && rank == 0 && link.profile().is_none() {
-                    // It may be a new process on a retired host, so the other address gets a turn.
+                    // The peer at the file's address belongs to no cluster, so it may be a new
+                    // process on a host that the member has left. Wait, so that the attempt at the
+                    // roster's address can finish first.
                     tokio::time::sleep_until(last_call(Instant::now())).await;
                 }
                 Ok((link, cluster.address(to).unwrap_or_default()))
@@ -133,6 +143,8 @@ impl Scope {
         let mut found = (*rosters.now).clone();
         found.addresses = current.nodes().map(|(node, address)| (node, address.into())).collect();
         for (Link { hello, .. }, address) in reached.into_iter().flatten() {
+            // Ignore an acceptor that is formed, but whose disk isn't the one in the roster. It has
+            // this member's ID, but isn't this member.
             let is_replaced = matches!(hello.from, NodeId::Acceptor(id)
             if hello.standing.cluster.is_some() && hello.standing.disk != found.disks.get(&id).copied());
             if !is_replaced {
@@ -143,23 +155,31 @@ impl Scope {
     }
 }
 
-/// Connects to the node that `hello` is for. If `cluster` comes from a client or from discovery,
-/// a process of another cluster is refused.
+/// Connects to the node `hello.to`. A `cluster` that was obtained from a client or from discovery
+/// is tied to one cluster ID. In that case, the dial fails if it reaches a process of any other
+/// cluster.
 pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
     Scope::of(cluster).dial(cluster, hello, timeout).await
 }
 
-/// Asks every process of `cluster` for its roster. Returns the newest, once a Phase-1 quorum of its
-/// acceptors has replied, or else all that reply within `timeout`. `None` if no process knows one.
+/// Asks every process of `cluster` for its roster, and returns the newest roster. Waits until a
+/// Phase-1 quorum of that roster's acceptors has replied, or else for the replies that arrive
+/// within `timeout`. Returns `None` if no process knows a roster.
 ///
-/// If several clusters answer, a successor beats its predecessor; then the file's name counts, and
-/// then most of its addresses. If that doesn't decide, the result is `None` too.
+/// If several clusters answer, they are ranked by these criteria, in order:
+///
+/// 1. A successor is preferred to the cluster that it replaced.
+/// 2. A cluster with the name in the cluster file is preferred.
+/// 3. The cluster with more of the file's addresses is preferred.
+///
+/// If the best clusters tie, the result is `None`.
 pub async fn discover_members(cluster: &Cluster, from: NodeId, timeout: Duration) -> Option<Members> {
     Scope::of(cluster).discover_members(cluster, from, timeout).await
 }
 
-/// Connects a client to `to`, at its address in the cluster `file` or among the `current` members,
-/// whichever answers. Either may be outdated. Returns the address too.
+/// Connects the client `from` to the member `to`. Tries the member's address in the cluster `file`
+/// and its address among the `current` members, because either may be outdated. Returns the
+/// connection, and the address that answered.
 pub async fn dial_member<'a>(
     file: &'a Cluster,
     current: &'a Cluster,
@@ -170,8 +190,9 @@ pub async fn dial_member<'a>(
     affiliation.map_or(Scope::AnyCluster, Scope::Own).dial_member(file, current, (from, to), timeout).await
 }
 
-/// The cluster with these members. A member that answers at its address in the cluster `file` keeps
-/// that address; an acceptor must answer there with the member's disk.
+/// Returns a copy of the cluster `file` that lists the members of `rosters`. Each member gets its
+/// address from the rosters, unless it answers at its address in `file`. An answer is ignored if it
+/// comes from a formed acceptor whose disk isn't the one in the roster.
 pub async fn locate_members(file: &Cluster, rosters: &Rosters, from: ClientId, timeout: Duration) -> Cluster {
     Scope::of(file).locate_members(file, rosters, from, timeout).await
 }

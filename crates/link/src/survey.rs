@@ -1,5 +1,8 @@
-//! A survey asks every known address for its cluster and roster, and lets the caller's
-//! [`Affiliation`] conclude from the answers (S13). It decides only whom to ask, and for how long.
+//! A *survey* asks every address that a client knows which cluster runs there, and with which
+//! roster. It passes the answers to the client's [`Affiliation`], the state that records which
+//! cluster the client uses. The affiliation then chooses the cluster (rule S13: only the intended
+//! cluster may answer). The survey itself decides only which addresses to ask, and how long to
+//! wait.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,40 +22,46 @@ use crate::host;
 use crate::seed::with_lineage;
 use crate::socket::sockets_of;
 
-/// The shortest time between two surveys that connections cause.
+/// The minimum time between two surveys that are triggered by connections.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause before a client's doubtful addresses are asked again.
-const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a silent address is waited for. TCP repeats a lost first packet after this time.
+/// The time between two polls in `warn_of_other_clusters`.
+const SEED_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The extra time to wait for a silent address. TCP retransmits a lost SYN after this time.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Until when silent addresses are waited for, once an answer that was asked for at `began` would
-/// do. They get twice its time, and a grace.
+/// The deadline for the addresses that haven't answered a request that was sent at `began`. Call
+/// this when a usable answer has just arrived from another address. The silent addresses get twice
+/// as long as that answer took, plus `GRACE`. For example, if the answer took 100 ms, the deadline
+/// is 1.2 s after `began`.
 pub fn last_call(began: Instant) -> Instant {
     Instant::now() + began.elapsed() + GRACE
 }
 
-/// The same, once `cluster` would be taken. A recovery has given up hosts, so silence is expected.
+/// Like `last_call`, for the case that the answers so far favour `cluster`. If `cluster` was
+/// created by a disaster recovery, only a quarter of `GRACE` is added. A recovery abandons hosts,
+/// so some addresses are expected to stay silent.
 pub fn last_call_for(cluster: &Profile, began: Instant) -> Instant {
     last_call(began) - if cluster.is_recovered() { GRACE * 3 / 4 } else { Duration::ZERO }
 }
 
-/// What a survey must find out.
+/// The question that a survey must answer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Goal {
+    /// Which cluster the client should use.
     Cluster,
-    /// Only a quorum of acceptors knows that for certain.
+    /// Which cluster the client should use, and also its newest roster. To be sure of that roster,
+    /// the survey needs answers from a quorum of acceptors.
     NewestRoster,
 }
 
-/// The answer that has caused a survey.
+/// A connection that has reached an unexpected cluster, and so triggers a survey.
 pub(crate) struct Encounter {
     pub(crate) node: NodeId,
     pub(crate) address: String,
     pub(crate) cluster: Profile,
 }
 
-/// One round of questions.
+/// One round of roster requests to all known addresses.
 pub(crate) struct Survey {
     cluster: Cluster,
     affiliation: Arc<Affiliation>,
@@ -71,20 +80,20 @@ impl Survey {
         Survey { cluster: cluster.clone(), affiliation, from, timeout }
     }
 
-    /// Returns the newest members that the caller's cluster reports.
+    /// Returns the newest roster that the client's cluster reports.
     pub(crate) async fn find_members(self) -> Option<Members> {
         let seen = self.run(Goal::NewestRoster, None, None).await;
         seen.profile(self.affiliation.id()?).filter(|own| own.rosters.now.is_known()).map(Profile::members)
     }
 
-    /// Finds out what it means that a connection has met an unexpected cluster. Connections that
-    /// are made at about the time `began` share one survey.
-    pub(crate) async fn explain(self, met: Encounter, began: Instant) {
+    /// Runs a survey because a dial that started at `began` has reached an unexpected cluster.
+    /// Dials that start at about the same time share one survey.
+    pub(crate) async fn run_after_encounter(self, encounter: Encounter, began: Instant) {
         let end = last_call(began);
         let mut surveyed_at = self.affiliation.surveyed_at().lock().await;
         if surveyed_at.is_none_or(|at| at + SURVEY_INTERVAL <= began) {
-            self.affiliation.set_surveyed(Some(met.node));
-            self.run(Goal::Cluster, Some(met), Some(end)).await;
+            self.affiliation.set_surveyed(Some(encounter.node));
+            self.run(Goal::Cluster, Some(encounter), Some(end)).await;
             self.affiliation.set_surveyed(None);
             *surveyed_at = Some(Instant::now());
         }
@@ -95,13 +104,14 @@ impl Survey {
         with_timeout(self.timeout, ask_rosters(&self.cluster, self.from, to, address)).await
     }
 
-    /// Asks until the goal is reached, all have answered, or the `end` has come.
-    async fn run(&self, goal: Goal, met: Option<Encounter>, mut end: Option<Instant>) -> Sightings {
+    /// Queries addresses until the goal is reached, all have answered, or the deadline `end` has
+    /// passed. Then passes the answers to the affiliation, and returns them.
+    async fn run(&self, goal: Goal, encounter: Option<Encounter>, mut end: Option<Instant>) -> Sightings {
         let began = Instant::now();
         let known = self.affiliation.known();
         let own = known.own().map(|own| own.id);
         let mut seen = known.new_sightings();
-        if let Some(Encounter { node, address, cluster }) = met {
+        if let Some(Encounter { node, address, cluster }) = encounter {
             seen.record(node, &address, Some(cluster));
         }
 
@@ -111,7 +121,7 @@ impl Survey {
         let mut looked_up = BTreeSet::new();
         let mut replies = FuturesUnordered::new();
         let mut lookups = FuturesUnordered::new();
-        let mut traced = BTreeSet::new();
+        let mut lineage_requested = BTreeSet::new();
         let mut lineages = FuturesUnordered::new();
 
         loop {
@@ -137,18 +147,24 @@ impl Survey {
             let chosen =
                 if let Verdict::Move(cluster, _) = verdict { Some(cluster) } else { self.affiliation.id() };
 
-            // Rosters name further addresses, at which a candidate may have its quorum.
+            // Also ask the members of each cluster that the client might choose. Its quorum may be
+            // at addresses that only its roster lists.
             let candidates = seen.clusters().filter(|it| Some(it.id) == chosen || self.is_candidate(it));
             places.extend(candidates.flat_map(members_of));
-            for other in verdict.lacking_sources().into_iter().filter(|it| traced.insert(it.id)) {
+
+            // The client may accept a cluster that it has rejected so far, if that cluster turns
+            // out to be restored or recovered from the right source. So request its lineage.
+            for other in verdict.lacking_sources().into_iter().filter(|it| lineage_requested.insert(it.id)) {
                 lineages.push(with_lineage(self.cluster.clone(), other, self.timeout));
             }
 
+            // Once the chosen cluster has a quorum, either stop, or set a deadline for the
+            // addresses that are still silent.
             let chosen = chosen.and_then(|id| seen.profile(id));
             if let Some(chosen) = chosen.filter(|it| it.rosters.now.is_known() && seen.has_quorum(it)) {
                 let is_outdated =
                     known.own().is_some_and(|own| own.rosters.now.number > chosen.rosters.now.number);
-                if self.is_beyond_doubt(&verdict, chosen, &seen)
+                if self.is_choice_clear(&verdict, chosen, &seen)
                     && (goal == Goal::Cluster || seen.has_reached_quorum(chosen) && !is_outdated)
                 {
                     break;
@@ -166,8 +182,8 @@ impl Survey {
         !self.affiliation.is_of_server() && cluster.may_be_called(Some(self.affiliation.name()))
     }
 
-    /// Whether the missing answers needn't be waited for.
-    fn is_beyond_doubt(&self, verdict: &Verdict, chosen: &Profile, seen: &Sightings) -> bool {
+    /// Whether the choice is clear enough that the survey needn't wait for the missing answers.
+    fn is_choice_clear(&self, verdict: &Verdict, chosen: &Profile, seen: &Sightings) -> bool {
         let fits = matches!(verdict, Verdict::Move(_, Ground::MostAddresses))
             && chosen.may_be_called(Some(self.affiliation.name()));
         !seen.are_mixed() && self.affiliation.id().map_or(fits, |own| own == chosen.id)
@@ -181,7 +197,8 @@ fn members_of(cluster: &Profile) -> impl Iterator<Item = (NodeId, String)> {
 fn record(seen: &mut Sightings, node: NodeId, address: &str, reply: Result<RosterReply, LinkError>) {
     match reply {
         Ok(RosterReply { cluster: Some(cluster), has_quorum, .. }) => {
-            // An acceptor only knows whether it hears a leader.
+            // Only a proposer's or learner's report of a quorum counts. In an acceptor's reply,
+            // `has_quorum` only means that the acceptor hears from a leader.
             if has_quorum && matches!(node, NodeId::Proposer(_) | NodeId::Learner(_)) {
                 seen.record_quorum(cluster.id);
             }
@@ -192,8 +209,9 @@ fn record(seen: &mut Sightings, node: NodeId, address: &str, reply: Result<Roste
     }
 }
 
-/// Finds other clusters at the addresses in the caller's `file` or endpoints that the `members` of
-/// its own cluster don't have. Returns each address with a description.
+/// Looks for foreign clusters at the client's configured addresses, which are those in `file` and
+/// its endpoints. Skips the addresses of `members`, the client's own cluster. Returns each address
+/// at which a foreign cluster answers, with a description of that cluster.
 pub async fn other_clusters(
     affiliation: Arc<Affiliation>,
     file: &Cluster,
@@ -214,20 +232,24 @@ pub async fn other_clusters(
     join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// If the caller chose its cluster on a minority of its addresses, logs a warning when another
-/// cluster appears at the rest. Of several such tasks, one asks at a time. Cancel-safe.
+/// Warns if the client may have chosen the wrong cluster. This applies if the chosen cluster has
+/// only a minority of the client's configured addresses. The function polls the remaining
+/// addresses, and logs a warning when another cluster appears there.
+///
+/// Never returns. If several tasks run this for one affiliation, only one of them polls at a time.
+/// Cancel-safe.
 pub async fn warn_of_other_clusters(affiliation: Arc<Affiliation>, cluster: Arc<Cluster>) {
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
     let survey = &Survey::new(affiliation, &cluster, ClientId(host::random()).into(), timeout);
-    let _turn = survey.affiliation.questioning().lock().await;
+    let _turn = survey.affiliation.seed_polling().lock().await;
 
     let check = |(node, address): (NodeId, String)| async move {
         if let Ok(RosterReply { cluster: Some(other), .. }) = survey.ask(node, &address).await {
-            survey.affiliation.log_stranger(&address, &other);
+            survey.affiliation.log_foreign_cluster(&address, &other);
         }
     };
     loop {
         join_all(survey.affiliation.known().doubtful_seeds().into_iter().map(check)).await;
-        sleep(QUESTION_INTERVAL).await;
+        sleep(SEED_POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,6 @@
-//! The names of release 15f95a26, as re-exports and forwarding methods. No other code uses them.
+//! Backward compatibility: keeps the old names of public items that were renamed after the release
+//! at commit 15f95a26. Each is a re-export or a forwarding method. No other code in Synod uses
+//! these names.
 
 use std::time::Duration;
 

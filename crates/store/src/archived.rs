@@ -1,13 +1,20 @@
-//! A state machine that continues from the end of an archive, for disaster recovery.
+//! Rebuilds the state machine at the last slot of an archive, so that disaster recovery can apply
+//! later slots of the log to it.
 //!
-//! An archive's changes have keys, leases and users. The outcome of a command also depends on the
-//! sessions, the leases' renewals and owners, the size quota and the cluster version. At a slot for
-//! which the archive has a keyless snapshot too, the state is exactly that of the learners.
+//! An archive records the changes of keys, leases and users. That isn't enough to apply a command,
+//! whose outcome also depends on the sessions, the leases' renewals and owners, the storage quota
+//! and the cluster version. For some slots, the archive has that missing state in a *keyless
+//! snapshot* (a snapshot of everything but the keys). At such a slot, the rebuilt state is exactly
+//! the state that the learners had.
 //!
-//! At any other slot, the rest is inferred from the log: a session that makes a call is open, and a
-//! lease that a learner proposes to expire wasn't renewed. The slots before the archive's end, as
-//! far as they survive, show which later calls are retries. That may be wrong, so the result is
-//! never called certain.
+//! At any other slot, the missing state is inferred from the log:
+//!
+//! - If a session sends a request, the session is assumed to be open.
+//! - If a learner proposes to expire a lease, the lease is assumed not to have been renewed.
+//! - If a request also appears in a surviving slot before the archive's end, it is a retry.
+//!
+//! These assumptions may be wrong, so the recovery never reports that such a state is certainly
+//! correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,10 +37,10 @@ use crate::snapshot::{SnapshotError, SnapshotLoader};
 use crate::state_machine::{Parts, StateMachine};
 use crate::storage::Storage;
 
-/// Stands for the last renewal of a lease, while that isn't known.
+/// A placeholder for the slot of a lease's last renewal, while that slot is unknown.
 const UNKNOWN_RENEWAL: Slot = Slot::ZERO;
 
-/// Builds a state machine from what an archive has.
+/// Builds a state machine from the keys, leases and users in an archive.
 #[derive(Debug)]
 pub struct ArchiveLoader<S> {
     storage: S,
@@ -41,7 +48,8 @@ pub struct ArchiveLoader<S> {
 }
 
 impl<S: Storage> ArchiveLoader<S> {
-    /// Begins in an empty storage. Each lease comes with its time to live in milliseconds.
+    /// Starts loading into an empty storage. `granted` maps each lease to its time to live in
+    /// milliseconds.
     pub fn new(storage: S, granted: &BTreeMap<LeaseId, u64>) -> ArchiveLoader<S> {
         let mut leases = Leases::default();
         granted.iter().for_each(|(lease, ttl_ms)| _ = leases.grant(*lease, *ttl_ms, UNKNOWN_RENEWAL));
@@ -59,24 +67,33 @@ impl<S: Storage> ArchiveLoader<S> {
         }
     }
 
-    /// The exact state: these keys with the chunks of a keyless snapshot of the same slot.
+    /// Builds the exact state. `chunks` is a keyless snapshot of the same slot as the pushed keys.
+    /// Fails if the snapshot and the archive have different leases.
     #[doc(hidden)]
     pub fn finish_exactly(self, limits: Limits, chunks: &[Bytes]) -> Result<StateMachine<S>, SnapshotError> {
         let mut loader = SnapshotLoader::with_stored_keys(limits, self.storage);
         chunks.iter().try_for_each(|chunk| loader.push_chunk(chunk))?;
         let mut machine = loader.finish()?;
+
         let leases = machine.sessions_and_leases().1;
         let granted =
             |leases: &Leases| Vec::from_iter(leases.iter_after(None).map(|(id, it)| (id, it.ttl_ms)));
         if granted(leases) != granted(&self.leases) {
             return Err(SnapshotError::Impossible { item: 0, what: "other leases than the archive has" });
         }
+
+        // A keyless snapshot doesn't record which keys are attached to each lease, so take that
+        // from the archive.
         self.leases.keys_after(None).for_each(|(key, lease)| leases.attach(key, Some(lease)));
         Ok(machine)
     }
 
-    /// The state after the slot `applied`, without sessions. If there are users, the leases count
-    /// as the operator's: any user may attach keys to those, and none may end one without keys.
+    /// Builds the state after the slot `applied`, when there is no keyless snapshot. The state has
+    /// no sessions.
+    ///
+    /// The leases' owners are unknown too. So if the cluster has users, every lease is assigned to
+    /// the operators (the clients with all permissions). Users can still attach keys to such a
+    /// lease, but only an operator may revoke it while it has no keys.
     pub fn finish(
         mut self,
         limits: Limits,
@@ -89,6 +106,7 @@ impl<S: Storage> ArchiveLoader<S> {
                 self.leases.owners_mut().set(lease, OPERATOR);
             }
         }
+
         let mut authorizer = Authorizer::new(rights);
         authorizer.set_quota(quota_bytes.map(|bytes| Quota::new(bytes, None)));
         let parts = Parts {
@@ -101,30 +119,34 @@ impl<S: Storage> ArchiveLoader<S> {
     }
 }
 
-/// Infers the sessions of a state from an [`ArchiveLoader`].
+/// Infers the sessions and lease renewals from the log, for a state that an [`ArchiveLoader`] has
+/// built without them.
 #[derive(Debug)]
 pub struct AssumedSessions {
     /// The last slot of the archive.
     end: Slot,
     /// The sessions that were inferred. Some may have ended since.
-    seen: BTreeSet<SessionId>,
-    /// From cluster version 3 on, the version holds for later slots, whatever their batches say.
+    inferred: BTreeSet<SessionId>,
+    /// The highest cluster version of any slot so far, if it is 3 or higher. From version 3 on, the
+    /// version never decreases, even if the header of a later batch names a lower one.
     version: Option<ClusterVersion>,
 }
 
 impl AssumedSessions {
-    /// For an archive whose last slot is `end`.
+    /// Starts the inference for an archive whose last slot is `end`.
     pub fn new(end: Slot) -> AssumedSessions {
-        AssumedSessions { end, seen: BTreeSet::new(), version: None }
+        AssumedSessions { end, inferred: BTreeSet::new(), version: None }
     }
 
-    /// Takes in a slot. Call it in slot order: for the slots up to the archive's end, and then for
-    /// each later one before it is applied.
+    /// Infers sessions and lease renewals from the commands in one slot, and adds them to
+    /// `machine`. Call this in slot order. Begin with the slots up to the archive's end. Then call
+    /// it for each later slot, just before applying that slot.
     pub fn infer<S: Storage>(&mut self, machine: &mut StateMachine<S>, slot: Slot, value: &Value) {
         let (window, is_archived) = (machine.limits().session_window, slot <= self.end);
         let version = machine.version_of(value);
         self.version = self.version.max(Some(version).filter(|version| *version >= ClusterVersion::V3));
         let version = BatchVersion::from(self.version.unwrap_or(version));
+
         let (sessions, leases) = machine.sessions_and_leases();
         for (position, command) in (0..).zip(commands(value.bytes())) {
             let Some((actor, command)) = command.and_then(Command::unsigned) else { continue };
@@ -132,14 +154,18 @@ impl AssumedSessions {
                 Command::Open { nonce } if is_archived => {
                     let id = new_session_id(slot, value, position, version);
                     let opened = sessions.open(nonce, id, actor, u64::MAX);
-                    self.seen.extend(opened.session);
+                    self.inferred.extend(opened.session);
                 }
-                // A call that its batch's version lacks is skipped, so its retry is no duplicate.
-                // A session from a later slot than its call is of an earlier cluster or history.
+                // Infer an open session from a request, except in these cases:
+                // - The cluster version doesn't support the request. The learners skipped it, so
+                //   its retry must not count as a duplicate.
+                // - The session was opened in a later slot than the request, according to its id.
+                //   So it belongs to an earlier cluster, or to a part of the log that was lost.
+                // - The session was opened after the archive's end. Applying that slot opens it.
                 Command::Call(call)
                     if call.session.slot <= self.end.min(slot) && call.operation.is_supported_at(version) =>
                 {
-                    if self.seen.insert(call.session) && sessions.get(call.session).is_none() {
+                    if self.inferred.insert(call.session) && sessions.get(call.session).is_none() {
                         let (nonce, replies) = (wire::hash_of(&call.session), ReplyCache::default());
                         let actor = actor.map(|actor| Arc::new(actor.owned()));
                         sessions.set(
@@ -147,13 +173,17 @@ impl AssumedSessions {
                             Session { nonce, actor, renewed: self.end, lowest: 1, replies },
                         );
                     }
+
+                    // The rest imitates how the request changed sessions and leases. That is needed
+                    // only for archived slots, because the caller applies the later ones.
                     let Some(mut session) = sessions.get_mut(call.session).filter(|_| is_archived) else {
                         continue;
                     };
                     if session.deduplicate(slot, call.sequence, call.lowest, window) != Dedup::New {
                         continue;
                     }
-                    // Nobody will read this reply. It only makes a retry a duplicate.
+                    // No client reads this reply. It is cached only so that a retry counts as a
+                    // duplicate.
                     session.cache_reply(call.sequence, CachedReply { slot, outcome: Outcome::Granted });
                     drop(session);
 

@@ -1,5 +1,7 @@
-//! The hooks through which a learner observes the apply loop: changes for its history, the results
-//! of transactions, and costs for fair scheduling. Nothing here affects the replicated state (S7).
+//! The hooks through which a learner sees what happens while a slot is applied: the changes for its
+//! history, the results of transactions, and the costs for fair scheduling. The hooks never affect
+//! the replicated state. (`ApplyObserver` is unrelated to the read replicas that are called
+//! observers.)
 
 use synod_protocol::Receipt;
 use synod_protocol::Revision;
@@ -15,7 +17,7 @@ use crate::history::{Change, History, HistoryEntry};
 pub struct TxnResults {
     /// The session that sent the transaction.
     pub session: SessionId,
-    /// The call's sequence number.
+    /// The sequence number of the transaction in its session.
     pub sequence: u64,
     /// The revision after the transaction.
     pub revision: Revision,
@@ -25,9 +27,13 @@ pub struct TxnResults {
 
 /// Observes what happens while a slot is applied.
 pub trait ApplyObserver {
-    /// The history to which changes are appended. An observer that has one must call
-    /// [`StateMachine::collect_tombstones`](crate::StateMachine::collect_tombstones). Other
-    /// observers see all deleted keys at once.
+    /// The history to which changes are appended, if this observer keeps one.
+    ///
+    /// A large delete only hides its keys under a range tombstone. If there is a history, its owner
+    /// must later call
+    /// [`StateMachine::collect_tombstones`](crate::StateMachine::collect_tombstones) to get the
+    /// individual deletes. If there is none, the command collects the tombstone itself, and reports
+    /// all deleted keys immediately.
     fn past(&mut self) -> Option<&mut History> {
         None
     }
@@ -44,66 +50,71 @@ pub trait ApplyObserver {
         self.past().into_iter().for_each(|history| history.append(entry));
     }
 
-    /// A range tombstone was added: more keys are deleted at `revision` than were observed. Their
-    /// number is missing from this `step` of the next [`TxnResults`].
+    /// Reports that a range tombstone was added at `revision`. The keys under it are deleted, but
+    /// haven't been reported or counted yet. So the count at index `step` of the next
+    /// [`TxnResults`] is too low, until the tombstone is collected.
     fn sweeps(&mut self, _revision: Revision, _step: Option<usize>) {}
 
-    /// The oldest uncounted range tombstone was found to cover `count` keys. A put forced its
-    /// collection, because it needed their share of the size quota.
+    /// Reports that the oldest uncounted range tombstone covers `count` keys. This is called only
+    /// if a command had to collect the tombstone early. That happens when a put needs the freed
+    /// storage quota, and when an import skips revisions.
     fn counted(&mut self, _count: u64) {}
 
-    /// A restore has ended at this revision.
+    /// Reports that a restore has ended at this revision.
     fn restored(&mut self, revision: Revision) {
         self.past().into_iter().for_each(|history| history.on_restored(revision));
     }
 
-    /// The history is to be compacted at `revision`.
+    /// Compacts the history at `revision`.
     fn compact(&mut self, revision: Revision) {
         self.past().into_iter().for_each(|history| history.compact(revision));
     }
 
-    /// Whether a client waits for the read results of this session's transactions. They are
-    /// computed only if so.
+    /// Whether a client waits for the read results of this session's transactions. Read results are
+    /// normally computed only if a client waits.
     fn awaits(&self, _session: SessionId) -> bool {
         false
     }
 
-    /// The credit in bytes for the results of this session's next transaction.
+    /// The maximum size in bytes of the results of this session's next transaction.
     fn room_bytes(&self, session: SessionId) -> u64 {
         if self.awaits(session) { u64::MAX } else { 0 }
     }
 
-    /// A transaction's results have this size in bytes. If `is_reported` and the transaction was
-    /// not refused, [`ApplyObserver::done`] follows.
+    /// Reports the size of a transaction's results in bytes. `is_reported` tells whether they are
+    /// within their size limit. If so, [`ApplyObserver::done`] delivers them next, unless the
+    /// transaction was refused.
     fn read(&mut self, _session: SessionId, _bytes: u64, _is_reported: bool) {}
 
-    /// Charges a user's call for fair scheduling, at this cost in bytes.
+    /// Reports the cost of a user's request in bytes, for fair scheduling.
     fn called(&mut self, _caller: CallerId, _bytes: u64) {}
 
-    /// Charges a transaction's work for fair scheduling, at this cost in bytes.
+    /// Reports the cost of executing a transaction in bytes, for fair scheduling.
     fn took(&mut self, _session: SessionId, _actor: Option<&Actor>, _bytes: u64) {}
 
     /// Delivers the results of a transaction.
     fn done(&mut self, _results: TxnResults) {}
 
-    /// Whether a client waits for the receipts of this session's renewals. They are made only if
-    /// so.
+    /// Whether a client waits for the receipts of this session's lease renewals. A *receipt* holds
+    /// the extra details that a gateway needs for its etcd response, such as the revision. For a
+    /// renewal, it is created only if a client waits.
     #[doc(hidden)]
     fn awaits_receipts(&self, _session: SessionId) -> bool {
         false
     }
 
-    /// Delivers the receipt of a grant, renewal, revocation, compaction or change of rights.
+    /// Delivers the receipt of a lease grant, renewal or revocation, a compaction, or a change of
+    /// users or roles.
     #[doc(hidden)]
     fn receipt(&mut self, _receipt: Receipt) {}
 
-    /// Whether writes go to the audit log.
+    /// Whether writes are recorded in the audit log.
     #[doc(hidden)]
     fn audits(&self) -> bool {
         false
     }
 
-    /// A lease has expired.
+    /// Reports that a lease has expired.
     #[doc(hidden)]
     fn lease_expired(&mut self) {}
 }

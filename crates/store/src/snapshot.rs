@@ -1,16 +1,24 @@
-//! Snapshots: the whole replicated state at one slot, and its encoding in chunks (I10).
+//! Snapshots, and their encoding in chunks (I10: a snapshot is the complete replicated state at one
+//! slot).
 //!
-//! A [`StateSnapshot`] holds the applied slot, state hash, revision, cluster version and restore
-//! state; users and roles; the sessions with their cached replies; the leases; and the keys. It is
-//! cheap to take, never changes, and may be sent to another thread. Checkpoint files, snapshot
-//! transfers and backups all consist of its chunks. A [`SnapshotDelta`] has the differences from an
-//! older snapshot in the same format, for incremental checkpoints. It holds all leases, since most
-//! are renewed between two checkpoints. A [`SnapshotLoader`] rebuilds the state from either.
+//! A [`StateSnapshot`] is cheap to take, never changes, and may be sent to another thread.
+//! Checkpoint files, backups and transfers to other learners all consist of its chunks. The chunks
+//! hold a sequence of *items*, such as one session or one key, for these parts of the state:
+//!
+//! - the applied slot, state hash, revision, cluster version and restore state;
+//! - the users and roles;
+//! - the sessions, with their cached replies;
+//! - the leases;
+//! - the keys.
+//!
+//! A [`SnapshotDelta`] holds the differences from an older snapshot, in the same format, for
+//! incremental checkpoints. It includes all leases, since most are renewed between two checkpoints.
+//! A [`SnapshotLoader`] rebuilds the state from snapshots and deltas.
 //!
 //! [`StateSnapshot::chunk`] produces the chunk at any [`Cursor`], so an interrupted transfer can
-//! resume. A cursor includes the number of items before it and their digest, by which the receiver
+//! resume. A cursor includes the number of earlier items and their digest. With these, the receiver
 //! verifies that all chunks come from the same snapshot. Chunks have no checksums of their own,
-//! since files and messages do.
+//! because the files and messages that carry them have checksums.
 
 mod backup;
 mod format;
@@ -39,21 +47,22 @@ pub use loader::{SnapshotError, SnapshotLoader};
 pub use reader::{SnapshotReader, SnapshotSummary};
 pub use streaming::{KeyCount, SnapshotHead, SnapshotSplitter, SplitPart};
 
-/// The maximum bytes of tombstones and older versions that are skipped for one chunk. So a chunk
-/// may have no items.
+/// Limits how many bytes of deleted and overwritten records the disk engine skips while it fills
+/// one chunk. At this limit the chunk ends, even if it has no items.
 const MAX_SKIPPED_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=500);
 
 /// A position in a snapshot, between two items. Cursors of one snapshot are ordered by position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Cursor {
     section: Section,
-    /// Items before it.
+    /// The number of items before this position.
     items: u64,
-    /// Digest of the items before it.
+    /// The digest of the items before this position.
     digest: u64,
 }
 
-/// The items before a cursor.
+/// How far the snapshot has been written at a cursor. The variants are in the snapshot's order, and
+/// each describes the items before the cursor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 enum Section {
     /// No item yet.
@@ -65,14 +74,14 @@ enum Section {
     Sessions(Option<SessionId>),
     /// Also all sessions, and the leases up to this one.
     Leases(Option<LeaseId>),
-    /// Also all leases, and their attachments up to this key.
+    /// Also all leases, and the attachments of keys to leases up to this key.
     Attached(Option<Bytes>),
-    /// All that, and the keys up to this one.
+    /// Also all attachments, and the keys up to this key.
     Keys(Option<Bytes>),
 }
 
 impl Cursor {
-    /// Before the first item.
+    /// The position before the first item.
     pub fn start() -> Cursor {
         Cursor::default()
     }
@@ -86,25 +95,31 @@ impl Cursor {
 /// A part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// Its bytes. They can be decoded without the other chunks.
+    /// The encoded items. They can be decoded without the other chunks.
     pub bytes: Bytes,
     /// The position of the next chunk. `None` after the last one.
     pub next: Option<Cursor>,
 }
 
-/// Where a snapshot comes from. That is no replicated state: only disaster recovery looks at it.
+/// Describes where a snapshot comes from, for disaster recovery and restores. This is not
+/// replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct SnapshotOrigin {
-    /// The low 32 bits of its cluster's id, which also begin the names of an archive's files.
+    /// The low 32 bits of the source cluster's id. The names of an archive's files begin with the
+    /// same bits.
     pub cluster: Option<u32>,
-    /// Whether a disaster recovery has put it together, so that no learner may ever have had it.
+    /// Whether a disaster recovery has assembled the snapshot from surviving data. If so, it is
+    /// possible that no learner ever had this state.
     pub is_rescued: bool,
-    /// Its cluster's whole id: from cluster version 4 on, and in what a recovery writes.
+    /// The source cluster's full id. Present from cluster version 4 on, and in snapshots that a
+    /// recovery writes.
     pub cluster_id: Option<ClusterId>,
-    /// Whether a recovery has inferred its sessions from the log, so that some may be missing.
+    /// Whether a recovery has inferred the sessions from the log, so that some may be missing.
     pub lacks_sessions: bool,
-    /// How many revisions a cluster must skip that is loaded from it, if a recovery has said so.
+    /// A cluster that is loaded from this snapshot must advance its revision by at least this
+    /// number, so that it doesn't reuse the revisions of lost writes. It is 0 unless a recovery has
+    /// set it.
     pub skip: u64,
 }
 
@@ -118,7 +133,8 @@ pub struct StateSnapshot<T> {
 }
 
 impl<S: Storage> StateMachine<S> {
-    /// Takes a snapshot of the whole state at the applied slot. It is copy-on-write, and so cheap.
+    /// Takes a snapshot of the whole state at the applied slot. The snapshot is copy-on-write, so
+    /// this is cheap.
     ///
     /// # Panics
     /// If a range tombstone has not been collected yet.
@@ -128,8 +144,9 @@ impl<S: Storage> StateMachine<S> {
         StateSnapshot { limits: wire::hash_of(self.limits()), parts: self.parts(), keys, origin }
     }
 
-    /// The state without its keys and their leases, which an archive has already. `None` while a
-    /// range tombstone has not been collected.
+    /// A snapshot that omits the keys, and which lease each key is attached to. It is meant for an
+    /// archive, which already has that data. Returns `None` while a large delete is still being
+    /// cleaned up (its range tombstone has not been collected).
     #[doc(hidden)]
     pub fn keyless_snapshot(&self) -> Option<StateSnapshot<KeylessSnapshot>> {
         self.storage().is_collected().then(|| {
@@ -196,35 +213,35 @@ impl<T: Snapshot> StateSnapshot<T> {
         StateSnapshot { limits: self.limits, parts: self.parts.clone(), keys, origin: self.origin }
     }
 
-    /// The snapshot with its [cluster](SnapshotOrigin::cluster).
+    /// Sets the source [cluster](SnapshotOrigin::cluster) in the snapshot's origin.
     #[must_use]
     pub fn of_cluster(mut self, cluster: Option<u32>) -> StateSnapshot<T> {
         self.origin.cluster = cluster;
         self
     }
 
-    /// The snapshot with this origin.
+    /// Sets the snapshot's origin.
     #[doc(hidden)]
     #[must_use]
     pub fn with_origin(self, origin: SnapshotOrigin) -> StateSnapshot<T> {
         StateSnapshot { origin, ..self }
     }
 
-    /// The snapshot, marked as [rescued](SnapshotOrigin::is_rescued).
+    /// Marks the snapshot as [assembled by a disaster recovery](SnapshotOrigin::is_rescued).
     #[must_use]
     pub fn rescued(mut self) -> StateSnapshot<T> {
         self.origin.is_rescued = true;
         self
     }
 
-    /// The snapshot as the first release writes it: without the lease-owner table.
+    /// Omits the leases' owners from the snapshot, as Synod's first release does.
     pub fn without_lease_owners(mut self) -> StateSnapshot<T> {
         self.parts.leases.owners_mut().set_lost(true);
         self
     }
 
-    /// The chunk at `at`, of at most `max_bytes` unless a single item is larger. A cursor of
-    /// another snapshot yields a chunk that loaders refuse.
+    /// The chunk at `at`. It has about `max_bytes` at most, unless a single item is larger. If the
+    /// cursor belongs to another snapshot, loaders will refuse the chunk.
     pub fn chunk(&self, at: &Cursor, max_bytes: u64) -> Chunk {
         self.chunk_after(None, at, max_bytes)
     }
@@ -238,8 +255,8 @@ impl<T: Snapshot> StateSnapshot<T> {
         })
     }
 
-    /// The part of this snapshot that [`StateSnapshot::delta_since`] needs later: everything but
-    /// the keys' records.
+    /// Returns the data that [`StateSnapshot::delta_since`] needs in order to compare a later
+    /// snapshot with this one. It doesn't include the keys' records.
     pub fn delta_base(&self) -> DeltaBase<T> {
         let has_quota = self.parts.authorizer.quota().is_some();
         DeltaBase {
@@ -250,14 +267,15 @@ impl<T: Snapshot> StateSnapshot<T> {
         }
     }
 
-    /// Whether the size quota was removed since `older`. The first release can't read a snapshot
-    /// with a quota, so no incremental checkpoint should build on `older`.
+    /// Whether the storage quota was removed since `older`. If so, the next checkpoint should be a
+    /// full one. An incremental one would still depend on a file with a quota, which Synod's first
+    /// release can't read after a downgrade.
     pub fn removes_quota_of(&self, older: &DeltaBase<T>) -> bool {
         older.has_quota && self.parts.authorizer.quota().is_none()
     }
 
-    /// The delta since an older snapshot of the same state machine, given that snapshot's delta
-    /// base.
+    /// The changes since an older snapshot of the same state machine. `older` comes from that
+    /// snapshot's `delta_base`.
     pub fn delta_since(&self, older: &DeltaBase<T>) -> SnapshotDelta<T> {
         let difference = self.keys.difference(&older.keys);
         SnapshotDelta {
@@ -293,7 +311,8 @@ impl<T: Snapshot> StateSnapshot<T> {
         Chunk { bytes, next }
     }
 
-    /// Writes items from `section` on. Breaks with the position where the chunk is full.
+    /// Writes items from `section` on. If the chunk fills up, breaks with the position at which the
+    /// next chunk starts.
     fn fill(
         &self,
         older: Option<&DeltaSource<T>>,
@@ -340,7 +359,8 @@ impl<T: Snapshot> StateSnapshot<T> {
         }
     }
 
-    /// Writes users and roles, if there are any. Returns whether they fitted.
+    /// Writes the users and roles, if there are any, and the storage quota. Returns whether they
+    /// fitted.
     fn fill_rights(&self, encoder: &mut Encoder) -> bool {
         let rights = self.parts.authorizer.rights();
         (*rights == Rights::default() || encoder.rights(rights))
@@ -372,6 +392,7 @@ impl<T: Snapshot> StateSnapshot<T> {
         let (owners, rights) = (self.parts.leases.owners(), self.parts.authorizer.rights());
         let has_owners = !owners.are_lost() && !rights.users.is_empty();
         let owner_candidates: Vec<_> = owner_candidates(rights).filter(|_| has_owners).collect();
+
         for (id, lease) in self.parts.leases.iter_after(after) {
             if !encoder.lease(id, lease) {
                 return ControlFlow::Break(Section::Leases(after));
@@ -395,7 +416,8 @@ impl<T: Snapshot> StateSnapshot<T> {
         ControlFlow::Continue(())
     }
 
-    /// Writes keys. Returns the last one written.
+    /// Writes the keys that sort after `after`. Returns `Continue` with the last written key if all
+    /// of them fit, and otherwise `Break` with the position of the next chunk.
     fn fill_keys(
         &self,
         older: Option<&DeltaSource<T>>,
@@ -420,6 +442,7 @@ impl<T: Snapshot> StateSnapshot<T> {
             any = true;
             ControlFlow::Continue(())
         };
+
         match older {
             Some(DeltaSource { difference, .. }) => self.keys.changes(difference, first.as_deref(), visit),
             None => {
@@ -432,6 +455,7 @@ impl<T: Snapshot> StateSnapshot<T> {
                 }
             }
         }
+
         if any {
             after = Some(Bytes::from(last));
         }
@@ -456,7 +480,8 @@ pub struct SnapshotDelta<T: Snapshot> {
     base: DeltaSource<T>,
 }
 
-/// The older snapshot, without its keys.
+/// The older snapshot's state without its keys, and the difference between the keys of both
+/// snapshots.
 #[derive(Clone, Debug)]
 struct DeltaSource<T: Snapshot> {
     apply_state: ApplyState,

@@ -1,4 +1,5 @@
-//! `up` and `chaos`: a supervised cluster that keeps its data, and takes its user's commands.
+//! The commands `up` and `chaos`. Both run a supervised cluster that keeps its data between runs,
+//! and accept control commands such as `ps` and `kill`. `chaos` also kills processes at random.
 
 mod detach;
 mod upkeep;
@@ -22,7 +23,7 @@ use crate::supervision::{
 use crate::timeline::Verbosity;
 use upkeep::Upkeep;
 
-/// Time for the daemons behind relays to listen.
+/// With `--relays`, how long to wait for the daemons to listen.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster that is ready to be started.
@@ -30,17 +31,19 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct Up {
     local: LocalCluster,
-    /// Random kills, and their seed.
+    /// The seed and the policy for random kills, if the command is `chaos`.
     pub chaos: Option<(u64, Chaos)>,
-    /// Time after which it stops by itself.
+    /// The time after which the supervisor stops by itself.
     pub lasts: Option<Duration>,
-    /// Whether it stops when standard input ends.
+    /// Whether the supervisor stops when its standard input is closed.
     pub has_lifeline: bool,
-    /// Whether connections pass through relays, so that they can be cut.
+    /// Whether connections pass through relays (TCP proxies), so that the user can partition the
+    /// cluster.
     pub has_relays: bool,
-    /// Whether `synod` finds the cluster from any directory, without flags.
+    /// Whether the `synod` client finds this cluster from any directory, without flags. If not, the
+    /// example commands that are printed include `--cluster`.
     pub is_found_by_synod: bool,
-    /// Whether this process is the child of [`Up::detach`].
+    /// Whether this is the background process that [`Up::detach`] has started.
     pub is_detached: bool,
 }
 
@@ -69,10 +72,11 @@ impl Up {
         })
     }
 
-    /// Runs this program's command in the background, and returns when the cluster serves.
+    /// Runs this program's command line again as a background process, and returns when the cluster
+    /// serves.
     ///
     /// # Errors
-    /// If the supervisor stops before that, or `timeout` passes.
+    /// If the supervisor stops before the cluster serves, or `timeout` passes.
     pub async fn detach(self, timeout: Duration) -> Result<ExitCode> {
         detach::start(&self.local, timeout).await
     }
@@ -85,17 +89,25 @@ impl Up {
         let chaos = self.chaos.take();
         let local = &self.local;
         let socket = self.open_socket().await?;
-        // Without it, commands still find the default directories and --data-dir.
+        // Register this supervisor, so that control commands can find it wherever its data
+        // directory is. A failure is tolerable: they still find it in a default directory, or
+        // through `--data-dir`.
         let _registration = Registration::publish(local).ok();
-        // The claim keeps a scenario that starts at the same moment off these ports. It may fail:
-        // whoever wrote the cluster file may hold the claim for this cluster.
+
+        // Reserve the cluster's ports, so that a demo or test that starts at the same moment avoids
+        // them. Ignore a failure: if this program has just generated the cluster file, it already
+        // holds the reservation.
         let mut ports = Ports::default();
         ports.try_claim_cluster(&local.cluster);
-        // By this lock, `synod` finds the example of a clone. Without it, the user names the file.
+
+        // When running the repository's example cluster file, lock that file's directory. The lock
+        // tells the `synod` client that this cluster is running. If locking fails, the user has to
+        // name the cluster file.
         let _lock = match local.cluster_file.parent() {
             Some(directory) if local.cluster_file.ends_with(EXAMPLE) => local_cluster::claim(directory).ok(),
             _ => None,
         };
+
         let upkeep = Upkeep::new(local, socket.as_ref()).context("nothing was started")?;
         let is_new = local.needs_formation().context("cannot mark the cluster as new")?;
 
@@ -117,6 +129,7 @@ impl Up {
             let Some(socket) = &socket else { return pending().await };
             socket.serve(&executor).await
         };
+
         let supervised = async {
             if self.has_relays {
                 wait_for_daemons(&supervisor).await;
@@ -132,6 +145,7 @@ impl Up {
             }
             self.supervise(&supervisor, &members, chaos).await
         };
+
         let work = async {
             let why = tokio::select! {
                 never = commands => match never {},
@@ -157,7 +171,8 @@ impl Up {
         Ok(if killed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    /// Some file systems have no sockets. The cluster runs there all the same.
+    /// Opens the control socket. Returns `None` if that is impossible, as on file systems that
+    /// don't support sockets. The cluster then runs without control commands.
     async fn open_socket(&self) -> Result<Option<ControlSocket>> {
         let socket = SocketPath::new(&self.local.data_dir, self.local.only);
         let path = socket.path();
@@ -179,7 +194,7 @@ impl Up {
         }
     }
 
-    /// Starts the processes, behind relays if the user wants them.
+    /// Starts the processes, behind relays if the user gave `--relays`.
     async fn start(&self, ports: &mut Ports, guests: Guests) -> Result<Supervisor> {
         let mut programs = self.local.programs();
         let mut relays = Relays::default();
@@ -202,7 +217,8 @@ impl Up {
         Ok(supervisor)
     }
 
-    /// Everything that goes on beside a formed cluster.
+    /// Runs the tasks that accompany a formed cluster: readiness messages, membership tracking,
+    /// gateways and random kills.
     async fn supervise(
         &self,
         supervisor: &Supervisor,
@@ -260,12 +276,14 @@ impl Up {
     }
 }
 
-/// A relay accepts connections before its daemon does, so a formation wouldn't know to wait.
+/// Waits until every daemon has answered a status request, or has failed. Call this before forming
+/// a cluster that has relays. A relay accepts connections before its daemon listens, so formation
+/// would wrongly assume that the daemon is up.
 async fn wait_for_daemons(supervisor: &Supervisor) {
     let all_started = supervisor.wait_for(|state| {
         let has_started = |node| state.statuses.contains_key(&node) || state.fleet.failure(node).is_some();
         state.fleet.nodes().all(has_started).then_some(())
     });
-    // The formation names an acceptor that stays silent.
+    // Ignore a timeout, because formation reports any acceptor that still doesn't answer.
     let _ = tokio::time::timeout(LISTEN_TIMEOUT, all_started).await;
 }

@@ -1,9 +1,12 @@
-//! Additions to counters, by flat combining (Hendler et al., 2010): one task per key applies all of
-//! the client's waiting additions with one compare-and-swap.
+//! Implements `Counter::add` by flat combining (Hendler et al., 2010): one task per key applies all
+//! of the client's waiting additions with a single compare-and-swap.
 //!
-//! An addition is either waiting, or part of the one write in flight. It moves between the two only
-//! under the lock. So a caller that finds its addition waiting can withdraw it for certain, and a
-//! write is queued before the `settle` of any caller that has given up on it.
+//! An addition is either waiting, or part of the one write in flight. It moves between these states
+//! only while the mutex is held. This has two consequences for a caller that gives up:
+//!
+//! - If its addition is still waiting, the caller can withdraw it, and knows that it had no effect.
+//! - Otherwise, the write has already been submitted. A later `Client::settle`, which waits until
+//!   no earlier write can take effect any more, therefore covers that write too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,12 +37,14 @@ struct Addition {
     reply_to: oneshot::Sender<Sum>,
 }
 
-/// An addition in a write, with its id and the sum that it gets if the write succeeds.
+/// An addition that is part of a combined write: its ID, the addition, and the sum that it returns
+/// if the write succeeds.
 type Combined = (u64, Addition, Option<i64>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The waiting additions by their ids, for each key that has a task.
+    /// The waiting additions of each key, by their IDs. A key has an entry while its `Combiner`
+    /// task is running.
     waiting: BTreeMap<Bytes, BTreeMap<u64, Addition>>,
     next_id: u64,
 }
@@ -47,16 +52,18 @@ struct State {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Additions(Arc<Mutex<State>>);
 
-/// A caller's handle to its addition. Dropping it withdraws the addition if that is still waiting.
-struct Caller<'a> {
+/// A caller's handle to its addition. Dropping the handle withdraws the addition if it is still
+/// waiting.
+struct AdditionHandle<'a> {
     additions: &'a Additions,
     key: &'a Bytes,
     id: u64,
     reply: oneshot::Receiver<Sum>,
 }
 
-impl Caller<'_> {
-    /// Returns whether the addition was waiting. It isn't part of any later write.
+impl AdditionHandle<'_> {
+    /// Ensures that no later write includes the addition. Returns true if the addition was still
+    /// waiting, and so has had no effect.
     fn withdraw(&mut self) -> bool {
         let mut state = self.additions.state();
         self.reply.close();
@@ -64,13 +71,14 @@ impl Caller<'_> {
     }
 }
 
-impl Drop for Caller<'_> {
+impl Drop for AdditionHandle<'_> {
     fn drop(&mut self) {
         self.withdraw();
     }
 }
 
-/// The number in a counter's key, or `None` if it has other content.
+/// Parses the value of a counter. An absent key counts as 0. Returns `None` if the value isn't a
+/// decimal `i64`.
 pub(crate) fn parse_count(record: Option<&Record>) -> Option<i64> {
     record.map_or(Some(0), |record| str::from_utf8(&record.value).ok()?.trim().parse().ok())
 }
@@ -80,7 +88,7 @@ impl Additions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds `delta` to the counter in `key`, within the deadline of `driver`.
+    /// Adds `delta` to the counter that is stored at `key`, within the deadline of `driver`.
     pub(crate) async fn add(&self, driver: &DriverHandle, runtime: &Spawner, key: &Bytes, delta: i64) -> Sum {
         let (deadline, (reply_to, reply)) = (Deadline::after(driver.deadline()), oneshot::channel());
         let (id, has_task) = {
@@ -90,7 +98,8 @@ impl Additions {
             state.waiting.entry(key.clone()).or_default().insert(id, Addition { delta, deadline, reply_to });
             (id, has_task)
         };
-        let mut caller = Caller { additions: self, key, id, reply };
+        let mut handle = AdditionHandle { additions: self, key, id, reply };
+
         if !has_task {
             let task = Combiner {
                 additions: self.clone(),
@@ -100,15 +109,17 @@ impl Additions {
             };
             runtime.spawn(task.run());
         }
-        match timeout_at(deadline.end, &mut caller.reply).await {
+
+        match timeout_at(deadline.end, &mut handle.reply).await {
             Some(sum) => sum.unwrap_or(Err(CallError::Unknown)),
-            None if caller.withdraw() => Err(driver.diagnose().await),
-            None => caller.reply.try_recv().unwrap_or(Err(CallError::Unknown)),
+            None if handle.withdraw() => Err(driver.diagnose().await),
+            None => handle.reply.try_recv().unwrap_or(Err(CallError::Unknown)),
         }
     }
 }
 
-/// The task of one key.
+/// The task that applies the waiting additions of one key. In each round, it reads the counter and
+/// writes the new total with a compare-and-swap.
 struct Combiner {
     additions: Additions,
     driver: DriverHandle,
@@ -122,7 +133,10 @@ impl Combiner {
         let mut denied_lease = None;
         while let Some((before_id, deadline)) = self.next_round() {
             let started_at = Instant::now();
-            let too_late = CallError::from(if conflicts > 0 { Failure::Busy } else { Failure::OUT_OF_TIME });
+            let timeout_error =
+                CallError::from(if conflicts > 0 { Failure::Busy } else { Failure::OUT_OF_TIME });
+
+            // Read the counter.
             let read = self.driver.with_deadline(until(deadline.last_commit));
             let read = async {
                 read.submit_read(self.key.clone(), Consistency::Linearizable)?.await.map_err(closed)?
@@ -131,14 +145,18 @@ impl Combiner {
                 Ok(At { value: Response::Known(read), .. }) => read.record,
                 other => {
                     let error = other.err().unwrap_or(Failure::Closed.into());
-                    let error = if error == Failure::OUT_OF_TIME.into() { too_late } else { error };
-                    // A cluster that is loading refuses at once, so retries would spin.
+                    let error = if error == Failure::OUT_OF_TIME.into() { timeout_error } else { error };
+                    // Don't retry while the cluster is loading (during a restore or recovery). It
+                    // refuses immediately, so retries would form a busy loop.
                     let is_final = !error.is_transient() || error.is_loading();
                     self.fail(before_id, &error, |late| is_final || !late.allows_commit());
                     continue;
                 }
             };
-            self.fail(before_id, &too_late, |late| !late.allows_commit());
+
+            // Fail the additions that are too close to their deadline for a commit, and write the
+            // total of the others.
+            self.fail(before_id, &timeout_error, |late| !late.allows_commit());
             let lease =
                 record.as_ref().and_then(|record| record.lease).filter(|lease| Some(*lease) != denied_lease);
             let (combined, write) = self.submit(before_id, record.as_ref(), lease, deadline);
@@ -149,6 +167,9 @@ impl Combiner {
                 },
                 None => Ok(true),
             };
+
+            // The put keeps the counter attached to its lease, which the user may not be allowed to
+            // do. If that is why the write was denied, retry without the lease.
             if succeeded == Err(DENIED)
                 && let Some(lease) = lease
             {
@@ -163,6 +184,8 @@ impl Combiner {
                 }
                 continue;
             }
+
+            // Another write changed the key after the read, so back off and retry.
             if succeeded == Ok(false) {
                 self.requeue(combined);
                 conflicts += 1;
@@ -170,6 +193,7 @@ impl Combiner {
                 self.fail(before_id, &Failure::Busy.into(), |late| !late.allows_commit());
                 continue;
             }
+
             conflicts = 0;
             denied_lease = None;
             for (_, addition, sum) in combined {
@@ -178,8 +202,12 @@ impl Combiner {
         }
     }
 
-    /// The id below which additions take part in the next round, and their latest deadline. Later
-    /// additions wait, since this round's read may be older than their calls.
+    /// Starts a round, in which all waiting additions take part. Returns an ID that is above all of
+    /// their IDs, and the latest of their deadlines. Returns `None`, which ends the task, if no
+    /// addition is waiting.
+    ///
+    /// Later additions must wait for the next round, because this round's read may be older than
+    /// their requests.
     fn next_round(&mut self) -> Option<(u64, Deadline)> {
         let mut state = self.additions.state();
         let deadline = state.waiting.get(&self.key)?.values().map(|addition| addition.deadline).max();
@@ -190,7 +218,8 @@ impl Combiner {
         Some((state.next_id, deadline?))
     }
 
-    /// Ends those waiting additions of this round whose deadline satisfies `is_over`.
+    /// Fails each waiting addition of this round (with an ID below `before_id`) whose deadline
+    /// satisfies `is_over`.
     fn fail(&self, before_id: u64, error: &CallError, is_over: impl Fn(Deadline) -> bool) {
         let mut state = self.additions.state();
         let Some(waiting) = state.waiting.get_mut(&self.key) else { return };
@@ -200,7 +229,8 @@ impl Combiner {
         }
     }
 
-    /// Takes the additions of this round, and queues their write unless none of them has a sum.
+    /// Removes this round's additions from the waiting list, and queues one write for their total.
+    /// Queues no write if the value isn't a number, or if every addition would overflow.
     fn submit(
         &self,
         before_id: u64,
@@ -211,18 +241,21 @@ impl Combiner {
         let mut state = self.additions.state();
         let waiting = state.waiting.entry(self.key.clone()).or_default();
         let later = waiting.split_off(&before_id);
+
         let (count, mut total, mut combined) = (parse_count(record), None, Vec::new());
         for (id, addition) in std::mem::replace(waiting, later) {
             let sum = total.or(count).and_then(|count| count.checked_add(addition.delta));
             total = sum.or(total);
             combined.push((id, addition, sum));
         }
+
         let modified = record.map_or(Revision::ZERO, |record| record.stamp.modified);
         let unchanged = Predicate::Modified(Comparison::Equal, modified);
         (combined, total.map(|total| self.put_if(unchanged, total, lease, deadline)))
     }
 
-    /// Queues a put of `count`, provided that the key passes `test`, and has `lease` if any.
+    /// Queues a transaction that puts `count` if the key satisfies `test`. If `lease` is given, the
+    /// key must also be attached to that lease, and keeps it.
     fn put_if(
         &self,
         test: Predicate<Bytes>,
@@ -239,15 +272,21 @@ impl Combiner {
         self.driver.with_deadline(until(deadline.end)).submit_write(Operation::Txn { body: txn.encode() })
     }
 
-    /// Whether the user may keep the key's lease. Below cluster version 5, that takes the right to
-    /// all keys of the lease. Fails if the user may not write the key at all.
+    /// Checks whether the user may write the key so that it stays attached to `lease`. Below
+    /// cluster version 5, that requires permission for all keys of the lease. Fails if the user may
+    /// not write the key at all.
     async fn may_keep(&self, lease: LeaseId, deadline: Deadline) -> Result<bool, CallError> {
         let dry_run = |lease| {
             let write =
                 self.put_if(Predicate::Modified(Comparison::Less, Revision::ZERO), 0, lease, deadline);
             async { write?.await.map_err(closed)? }
         };
-        // In this order, a right that is granted meanwhile costs no lease.
+
+        // Both writes have a condition that is never true, so they only test permissions.
+        //
+        // Test without the lease first. Otherwise, a user who is granted write permission between
+        // the two tests would be denied with the lease and allowed without it. The counter would
+        // then lose its lease needlessly.
         dry_run(None).await?;
         match dry_run(Some(lease)).await {
             Err(error) if error == DENIED => Ok(false),
@@ -255,7 +294,8 @@ impl Combiner {
         }
     }
 
-    /// Lets the additions of a write that lost its compare-and-swap wait again.
+    /// Puts additions back on the waiting list after their write has had no effect. Drops the
+    /// additions whose callers have given up.
     fn requeue(&self, combined: Vec<Combined>) {
         let mut state = self.additions.state();
         let wanted = combined.into_iter().filter(|(_, addition, _)| !addition.reply_to.is_closed());

@@ -1,9 +1,12 @@
-//! The queues in which a client's conflicting transactions wait to run again, one for each key.
+//! Per-key FIFO queues in which a client's conflicting transactions wait for their next attempt.
 //!
-//! If N transactions on one key retried at once, they would make about N²/2 attempts, and one could
-//! lose every time. In a FIFO queue, each needs one more attempt unless other clients interfere.
-//! Safety doesn't depend on the queues, and neither does progress: a turn ends after a short time,
-//! also if its closure is slow, waits for another transaction, or isn't polled.
+//! If N transactions on one key retried concurrently, they would make about N²/2 attempts in total,
+//! and one of them could lose every time. With a queue, they take turns, and each needs only one
+//! more attempt unless other clients interfere.
+//!
+//! The queues are only an optimization, and can't cause a deadlock. A turn ends after
+//! `MAX_ATTEMPT_TIME`, even if the transaction is slow, waits for another transaction, or isn't
+//! polled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -14,10 +17,10 @@ use synod_link::host::Spawner;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-/// The longest time for which one transaction keeps the next one waiting.
+/// The maximum time for which a transaction can block the next transaction in its queue.
 const MAX_ATTEMPT_TIME: Duration = Duration::from_millis(500);
 
-/// The transaction that holds this fair lock may run.
+/// A queue is a fair mutex. The transaction that holds the mutex may run.
 type Queue = tokio::sync::Mutex<()>;
 
 #[derive(Debug, Default)]
@@ -35,20 +38,21 @@ impl RetryQueues {
 
     /// Waits for a turn in the queue of this key. Dropping the result ends the turn.
     pub(crate) async fn turn(&self, key: Bytes, runtime: &Spawner) -> JoinSet<()> {
-        let (queue, (begin, begun), mut turn) = (self.of(key), oneshot::channel(), JoinSet::new());
+        let (queue, (begin, begun), mut turn) = (self.get_or_create(key), oneshot::channel(), JoinSet::new());
         let hold = async move {
             let _head = queue.lock().await;
             let _gone = begin.send(());
             tokio::time::sleep(MAX_ATTEMPT_TIME).await;
         };
         runtime.spawn_in(&mut turn, hold);
-        // If the runtime has stopped, the transaction's next call fails.
+        // If the runtime has stopped, ignore the error here. The transaction's next request will
+        // fail.
         let _stopped = begun.await;
         turn
     }
 
-    /// The queue of this key.
-    fn of(&self, key: Bytes) -> Arc<Queue> {
+    /// Returns the queue of this key, and creates it if necessary.
+    fn get_or_create(&self, key: Bytes) -> Arc<Queue> {
         let mut queues = self.queues();
         queues.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             queues.retain(|_, queue| queue.strong_count() > 0);

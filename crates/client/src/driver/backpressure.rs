@@ -1,18 +1,19 @@
-//! Credit-based backpressure between the handles and the driver. A handle that has no credit
-//! refuses a write itself.
+//! Credit-based backpressure between a client's handles, which submit requests, and its driver
+//! task, which sends them to the cluster. When there is no credit, a handle refuses a write without
+//! queuing it.
 //!
-//! If the driver took in every write only to refuse it, it would have no time for replies, and its
-//! queue would have no bound (I14).
+//! Refusing writes in the driver would be too late. Under overload, the driver would have no time
+//! left to process replies, and its queue would grow without bound (rule I14 forbids that).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Shared by a client's handles and its driver. No other memory depends on these numbers, so
-/// relaxed ordering is enough.
+/// The credit for writes, shared by a client's handles and its driver. The atomics don't guard any
+/// other data, so relaxed ordering is enough.
 #[derive(Debug)]
 pub(super) struct WriteCredit {
     /// How many writes the handles have submitted so far.
     submitted: AtomicU64,
-    /// `submitted` may rise to this number, which the driver sets.
+    /// The highest value that `submitted` may reach. The driver sets it.
     limit: AtomicU64,
 }
 
@@ -29,7 +30,8 @@ impl WriteCredit {
         self.submitted.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
 
-    /// The driver has taken `received` writes from its queue so far, and can take `credit` more.
+    /// Updates the limit. The driver has dequeued `received` writes so far, and can accept `credit`
+    /// more.
     pub(super) fn grant(&self, received: u64, credit: u64) {
         self.limit.store(received + credit, Ordering::Relaxed);
     }

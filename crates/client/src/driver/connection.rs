@@ -1,4 +1,5 @@
-//! The task of one connection: it dials, reads frames, and reports them to the driver.
+//! The task that runs one connection of a client. It dials the peer, reads frames, and forwards
+//! them as events to the driver, which is the client's main task.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,38 +18,44 @@ use tokio::task::JoinSet;
 use super::crowd::Crowd;
 use crate::session::DownReason;
 
-/// After so many bytes of replies, the reader lets their callers take them. The queue's bound alone
-/// would let large replies pile up (I14).
-const TURN_BYTES: usize = 512 << 10;
+/// After reading this many bytes of replies, the task yields so that the application can consume
+/// them. The event queue limits only the number of replies, so large replies could otherwise use
+/// too much memory.
+const YIELD_AFTER_BYTES: usize = 512 << 10;
 
-/// What the task of a connection reports to the driver.
+/// An event that a connection's task reports to the driver.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// The peer belongs to this cluster. Only of an older release may this come after `Up`.
+    /// The peer belongs to this cluster. This event precedes `Up`, unless the peer runs an older
+    /// release.
     Cluster(ClusterId),
-    /// The connection is up, to a peer whose newest protocol version is this.
+    /// The connection is established. The number is the newest protocol version that the peer
+    /// supports.
     Up(Outbox, u32),
     Message(ToClient),
     KeepaliveReply,
-    /// A frame is arriving slowly.
+    /// A large frame from the peer is arriving slowly, but its bytes keep coming.
     Progress,
-    /// The peer is in the middle of reading what this client has sent.
+    /// The peer reports that it is still receiving a large frame from this client.
     PeerProgress,
-    /// The peer waits for a transfer between servers.
+    /// The peer's replies may be late, because a large message between two servers is arriving
+    /// slowly.
     Delayed,
-    /// Slow disks add so many milliseconds to a write.
+    /// The latency that slow disks add to a write, in milliseconds.
     DiskDelay(u64),
-    /// The receipt of a write, whose reply follows.
+    /// A write's receipt: the extra details that a gateway needs for its etcd response, such as the
+    /// revision after the write. The write's reply follows.
     Receipt(Box<Receipt>),
     /// The history before this revision is compacted at every learner.
     Compacted(Revision),
-    /// A request waits for older history, which another learner may have.
+    /// A request is waiting while the learner fetches older history. Another learner may be able to
+    /// serve the request immediately.
     TryPeer,
-    /// These range queries wait for their turn at the learner.
+    /// The range queries with these IDs are waiting in the learner's queue.
     Queued(Vec<u64>),
-    /// The socket takes bytes again after it was full.
+    /// The socket is writable again after its buffer was full.
     Writable,
-    /// The cluster file or the certificate doesn't match the peer's. `Down` follows.
+    /// The client's cluster file or certificate doesn't match the peer's. `Down` follows.
     Mismatch(String),
     Down(DownReason),
     /// The client's roster may be stale: the peer knows a newer one, or can't be reached.
@@ -57,11 +64,12 @@ pub(super) enum Event {
     Members(Box<Members>),
 }
 
-/// Sends each event with its peer and the id of its connection.
+/// The channel to the driver. Each event is sent together with the peer and the connection's ID.
 pub(super) type EventSender = mpsc::Sender<(NodeId, u64, Event)>;
 
 /// Dials `node`, then reads until the connection ends. Sends `Up` at most once, then `Down` once.
-/// With a `crowd`, the dial waits for its turn there.
+/// If a `crowd` (a limit on concurrent dials that many clients share) is given, the dial first
+/// waits for a permit.
 pub(super) async fn connect(
     affiliation: Arc<Affiliation>,
     [configured, cluster]: [Arc<Cluster>; 2],
@@ -79,22 +87,25 @@ pub(super) async fn connect(
         }
     }
 
-    // Each connection has its own client id, because the peer may not have noticed yet that the
-    // previous connection has ended.
+    // Use a new client ID for each connection. The peer may not have noticed yet that the previous
+    // connection has ended, and must not confuse the two.
     let own_id = ClientId(host::random());
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
     let scope = Scope::Own(Arc::clone(&affiliation));
     let dialed = scope.dial_member(&configured, &cluster, (own_id, node), timeout).await;
     drop(turn);
+
     let why = match dialed {
-        // It may enter any cluster later on.
+        // Don't use a peer that has no cluster ID, because it could later join any cluster.
         Ok((link, _)) if link.reader.introduction().is_some_and(|it| it.cluster.is_none()) => {
             let _gone = events.send((node, connection_id, Event::StaleRoster)).await;
             DownReason::NoCluster
         }
         Ok((link, address)) => {
-            let theirs = link.profile().map(|profile| profile.id);
-            // The file's number may be of a cluster that has been recovered since.
+            let peer_cluster = link.profile().map(|profile| profile.id);
+            // Detect a stale roster by comparing the member lists, if the peer has sent its list.
+            // Comparing roster numbers is only the fallback, because the number in the cluster file
+            // may date from before a disaster recovery.
             let is_stale = link
                 .reader
                 .introduction()
@@ -102,14 +113,15 @@ pub(super) async fn connect(
             if is_stale {
                 let _gone = events.send((node, connection_id, Event::StaleRoster)).await;
             }
-            if let Some(id) = theirs {
+            if let Some(id) = peer_cluster {
                 let _gone = events.send((node, connection_id, Event::Cluster(id))).await;
             }
             let _gone =
                 events.send((node, connection_id, Event::Up(link.outbox, link.reader.protocol()))).await;
-            // Dropping the set aborts its task when this one ends.
+
+            // Dropping the set aborts the spawned task when this connection's task ends.
             let mut identity_task = JoinSet::new();
-            if theirs.is_none() {
+            if peer_cluster.is_none() {
                 let addresses =
                     Arc::clone(if cluster.address(node) == Some(address) { &cluster } else { &configured });
                 let events = events.clone();
@@ -123,6 +135,7 @@ pub(super) async fn connect(
             } else if affiliation.has_doubtful_seeds() {
                 identity_task.spawn(host::inherit(warn_of_other_clusters(affiliation, Arc::clone(&cluster))));
             }
+
             DownReason::Other(read(link.reader, node, connection_id, &events).await)
         }
         Err(error) => {
@@ -133,12 +146,13 @@ pub(super) async fn connect(
             DownReason::Other(format!("{}: {error}", cluster.address(node).unwrap_or_default()))
         }
     };
-    // When the driver is gone, nobody needs to know.
+
+    // The send fails only if the driver is gone, and then the event isn't needed.
     let _gone = events.send((node, connection_id, Event::Down(why))).await;
 }
 
-/// Polls a node that didn't know its cluster at the handshake, with exponential backoff, until it
-/// does.
+/// Polls a node that didn't report a cluster ID in the handshake, with exponential backoff, until
+/// it reports one.
 async fn await_cluster_id(cluster: &Cluster, own_id: ClientId, node: NodeId, timeout: Duration) -> ClusterId {
     let mut pause = Duration::from_millis(cluster.tuning.reconnect_min_ms);
     let backoff = Backoff::new(pause, Duration::from_millis(cluster.tuning.reconnect_max_ms));
@@ -156,10 +170,11 @@ async fn await_cluster_id(cluster: &Cluster, own_id: ClientId, node: NodeId, tim
 async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events: &EventSender) -> String {
     let mut received_bytes = 0;
     loop {
-        if received_bytes > TURN_BYTES {
+        if received_bytes > YIELD_AFTER_BYTES {
             received_bytes = 0;
             tokio::task::yield_now().await;
         }
+
         let event = match reader.receive().await {
             Ok(Received::Frame(Frame::Message(message, bytes))) => {
                 received_bytes += bytes;
@@ -178,10 +193,12 @@ async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events:
                 Control::Members(members) => Event::Members(members),
                 _ => continue,
             },
-            // Servers send no keepalives to clients, and this client requests no trace events.
+            // Ignore other frames. They would be keepalives, which servers don't send to clients,
+            // or trace events, which this client doesn't request.
             Ok(_) => continue,
             Err(error) => return error.to_string(),
         };
+
         if events.send((node, connection_id, event)).await.is_err() {
             return "the client is gone".into();
         }

@@ -1,5 +1,6 @@
-//! Reports slow writes to the attached learner, for its slow request log. A learner sees a write
-//! only once it is committed, so only the client knows that one has waited for a leader or failed.
+//! Reports slow writes to the attached learner, which records them in its log of slow requests. A
+//! learner sees a write only once it is committed, so only the client knows whether a write had to
+//! wait for a leader, or failed.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -9,17 +10,19 @@ use synod_protocol::request_log::{REPORTED_AFTER, SlowWrite};
 
 use crate::session::Session;
 
-/// Writes that begin within this time share one timestamp, which keeps quick writes cheap.
+/// Writes that begin within this time share one start timestamp. This keeps the bookkeeping cheap
+/// for the many writes that never become slow.
 const RESOLUTION: Duration = Duration::from_millis(10);
-/// Further concurrent slow writes aren't reported, which bounds the memory (I14).
+/// The maximum number of slow writes that are tracked at a time. To bound memory use, further slow
+/// writes aren't reported.
 const MAX_WRITES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct SlowWrites {
-    /// The numbers of the recent writes, with the time at which each group began.
+    /// The IDs of recent writes, in groups that share a start time.
     recent: VecDeque<(Range<u64>, Duration)>,
     overdue: Vec<Overdue>,
-    /// The reports that wait for a connection to a learner.
+    /// The reports of slow writes that have ended. They wait here until a learner is connected.
     ended: Vec<SlowWrite>,
 }
 
@@ -39,17 +42,18 @@ impl SlowWrites {
         }
     }
 
-    /// Describes the writes that have become slow. Call it before anything that can end a write,
-    /// because the session then forgets the operation.
+    /// Starts a report for each pending write that has become slow. Call this before any step that
+    /// can complete a write. A report describes the write's operation, which the session discards
+    /// on completion.
     #[inline]
     pub(super) fn find_overdue<T>(&mut self, session: &Session<T>, now: Duration) {
         while let Some((numbers, began)) = self.recent.front().filter(|it| it.1 + REPORTED_AFTER <= now) {
-            let room = MAX_WRITES - self.overdue.len() - self.ended.len();
+            let capacity_left = MAX_WRITES - self.overdue.len() - self.ended.len();
             let open = numbers.clone().filter_map(|number| {
                 let report = SlowWrite::of(session.open_write(number)?)?;
                 Some(Overdue { number, began: *began, report })
             });
-            self.overdue.extend(open.take(room));
+            self.overdue.extend(open.take(capacity_left));
             self.recent.pop_front();
         }
     }

@@ -1,7 +1,8 @@
-//! Passes the events from the network to the session's components, in protocol order.
+//! The event handlers of `Session`, the client's protocol state machine. They pass connection
+//! events and server messages on to the session's components, and are arranged in protocol order.
 //!
-//! Any message may come late, twice, or from a node that the client has left. No such message may
-//! end a call twice or with another call's reply (S9).
+//! Any message may arrive late, twice, or from a node that the client has stopped using. Even then,
+//! no request may be completed twice, or with another request's reply.
 
 use std::time::Duration;
 
@@ -36,50 +37,65 @@ impl<T> Session<T> {
         }
     }
 
-    /// Reports what slow disks add to a write. Peers say so before each reply to a keepalive.
+    /// Reports the latency that slow disks add to a write. Peers send this value before each reply
+    /// to a keepalive.
     #[doc(hidden)]
     pub fn on_disk_delay(&mut self, delay: Duration, now: Duration) {
         self.disk_delay = delay.min(MAX_DISK_DELAY);
         self.disk_delay_at = now;
     }
 
-    /// Reports that a [transfer](synod_protocol::transport#transfers) to or from `node` has made
-    /// progress. Whatever shares its connection is late but not lost, and isn't sent again.
+    /// Reports progress of a [transfer](synod_protocol::transport#transfers) (a large message that
+    /// is arriving slowly) to or from `node`. Other messages on that connection are delayed but not
+    /// lost, so their retries are postponed.
     pub fn on_transfer(&mut self, node: NodeId, now: Duration) {
         self.router.on_transfer(node, now);
         let (until, is_attached) = (now + LINGER, self.router.is_attached_learner(node));
+
+        // This connection only serves to measure another learner's latency, and carries no
+        // requests.
         if self.router.is_rival(node) {
             return;
         }
+
         self.writes.postpone_retries(Some(node), until);
         if is_attached {
             self.postpone_reads(until);
         }
-        // The learner can't reply to a write that is still on its way to the leader.
+
+        // Don't fail over if the transfer explains the learner's silence. It does if it is on the
+        // learner's own connection. It also does if the client waits only for writes, because the
+        // learner can't reply to a write that is still on its way to the leader.
         if is_attached || !self.is_reading() {
             self.router.postpone_learner_timeout(until);
         }
     }
 
-    /// Reports that `node` waits for a transfer between servers. Nothing large is sent again
-    /// meanwhile. Another learner may be better off, so the attached one can still time out.
+    /// Reports that the replies of `node` are delayed by a transfer between servers. Large
+    /// proposals aren't retried in the meantime. The client may still fail over from its attached
+    /// learner, because another learner may be unaffected.
     pub fn on_delayed(&mut self, node: NodeId, now: Duration) {
         let until = now + LINGER;
         if self.router.is_rival(node) {
             return;
         }
+
         let has_large_write = self.writes.postpone_retries(None, until);
         let is_attached = self.router.is_attached_learner(node);
         if is_attached {
             self.postpone_reads(until);
         }
+
+        // Don't fail over if there is no other learner, or if the client waits only for writes and
+        // a large write is among them.
         if (is_attached && self.router.learner_count() == 1) || (has_large_write && !self.is_reading()) {
             self.router.postpone_learner_timeout(until);
         }
     }
 
-    /// Reports that these range queries wait for their turn at `learner`. It is busy but alive, and
-    /// sending them again, there or elsewhere, would only spread the overload.
+    /// Reports that these range queries are queued at `learner`, and restarts their timeouts. The
+    /// learner is busy but alive. Resending the queries, to it or to another learner, would only
+    /// spread the overload.
     pub(crate) fn on_queued(&mut self, learner: NodeId, ids: &[u64], now: Duration) {
         if !self.router.is_attached_learner(learner) {
             return;
@@ -99,23 +115,25 @@ impl<T> Session<T> {
         self.queries.postpone_retries(until);
     }
 
-    /// Reports whether none of the peers that have answered knows its cluster.
+    /// Records whether the cluster is unknown, which means that peers have responded but none has a
+    /// cluster ID yet. This is used in error messages.
     pub(crate) fn set_cluster_unknown(&mut self, is_unknown: bool) {
         self.router.set_cluster_unknown(is_unknown);
     }
 
-    /// Reports why this client refuses the clusters that answer, if it does.
+    /// Records why this client refuses to use the clusters that respond at its configured
+    /// addresses. `None` clears the reason. This is used in error messages.
     pub(crate) fn set_refusal(&mut self, why: Option<String>) {
         self.router.set_refusal(why);
     }
 
-    /// Fails the watches with that reason. Their users may go on with them.
+    /// Fails all pending watches with the message `why`. The application can resume them.
     pub(crate) fn interrupt_watches(&mut self, why: String) {
         self.queries.fail_watches(&Failure::NoQuorum { trouble: Some(why) }, &mut self.effects);
     }
 
-    /// Reports that a node refuses this client because their cluster files differ.
-    /// [`Session::on_link_down`] must follow.
+    /// Reports that `node` has rejected this client, because the client's cluster file or
+    /// certificate doesn't match. [`Session::on_link_down`] must be called next.
     pub fn on_mismatch(&mut self, node: NodeId, why: String) {
         self.router.on_mismatch(node, why);
     }
@@ -141,29 +159,30 @@ impl<T> Session<T> {
         self.router.attached_learner()
     }
 
-    /// Moves to `learner`, if that is a member.
+    /// Attaches to `learner`, if it is a member of the cluster.
     pub(crate) fn attach_to(&mut self, learner: LearnerId, now: Duration) {
         if let Some(failover) = self.router.move_to(learner, now, &mut self.effects) {
             self.fail_over(failover, now);
         }
     }
 
-    /// Reports that another cluster answers at the known addresses. The session and the watches
-    /// belonged to the previous cluster, so they end.
+    /// Reports that a different cluster now responds at the known addresses. Ends the session and
+    /// the watches, because they belonged to the previous cluster.
     pub(crate) fn on_cluster_replaced(&mut self, now: Duration) {
         self.on_session_ended(now);
         self.queries.reset_progress();
         self.queries.fail_watches(&Failure::OTHER_HISTORY, &mut self.effects);
     }
 
-    /// Reports that a request waits for the backfill of `learner`.
+    /// Reports that a request is waiting while `learner` fetches older history. The client fails
+    /// over, because another learner may be able to serve the request immediately.
     pub(crate) fn on_try_peer(&mut self, learner: NodeId) {
         if self.router.is_attached_learner(learner) && self.router.learner_count() > 1 {
             self.queries.request_failover();
         }
     }
 
-    /// Reports the word of `learner` that the history before this revision is compacted.
+    /// Records that `learner` has reported a compaction of the history before `revision`.
     pub(crate) fn on_compacted(&mut self, learner: NodeId, revision: Revision) {
         let known = self.compactions.entry(learner).or_default();
         *known = revision.max(*known);
@@ -221,32 +240,37 @@ impl<T> Session<T> {
         match state {
             AttachState::Ended if is_current => self.on_session_ended(now),
             AttachState::Open if is_current => self.lifecycle.confirm_open(now),
-            // If the learner is behind, the client waits: the learner catches up, or times out.
+            // `Behind` means that the learner hasn't yet applied the slot that opened the session.
+            // The client just waits until the learner catches up or times out.
             AttachState::Open | AttachState::Behind | AttachState::Ended => {
                 trace!(?session, ?state, "attached")
             }
         }
     }
 
-    /// The session has ended in the cluster. Writes that may have taken effect in it end as
-    /// unknown, and the others move to a new session.
+    /// Handles the end of the session in the cluster. Writes that may have taken effect in that
+    /// session complete with an unknown outcome, and the other writes move to a new session.
     pub(super) fn on_session_ended(&mut self, now: Duration) {
         let Some(session) = self.lifecycle.end() else { return };
         debug!(%session, "session has ended");
         self.router.invalidate_attachment();
+
         let cause = || self.lifecycle.open_failure().unwrap_or_else(|| self.router.failure());
         if self.writes.on_session_ended(session, cause, &mut self.effects) {
             self.lifecycle.fence_unknown_writes(now);
         }
     }
 
-    /// The proposal `tag` was refused, so this copy of its commands will never be chosen.
+    /// Handles the refusal of the proposal with this `tag`. The copies of the commands in that
+    /// proposal will never be chosen.
     fn on_refused(&mut self, from: NodeId, tag: u64, reason: ProposeRefusal, now: Duration) {
         let was_open = self.lifecycle.on_open_refused(tag, from, now);
         let Some(sent_at) = was_open.then_some(now).or_else(|| self.writes.on_refused(tag, reason)) else {
-            // The proposal's calls have ended, or their session has.
+            // The client has stopped tracking the proposal, because its writes have completed or
+            // their session has ended.
             return trace!(%from, tag, "ignores a stale refusal of a proposal");
         };
+
         match reason {
             ProposeRefusal::Busy { retry_ms } => {
                 self.router.on_busy(Duration::from_millis(retry_ms), now, &mut self.random);
@@ -263,12 +287,13 @@ impl<T> Session<T> {
         }
     }
 
-    /// The write that waits for the reply to `sequence`, if `session` is the current session.
+    /// Returns the pending write with this sequence number, if `session` is the current session.
     pub(crate) fn awaiting_call(&self, session: SessionId, sequence: u64) -> Option<CallId> {
         if self.lifecycle.session() == Some(session) { self.writes.call_of(sequence) } else { None }
     }
 
-    /// A transaction's results come before its reply, unless its deleted keys had to be counted.
+    /// Handles the results of a transaction. They arrive before the transaction's reply, unless
+    /// learners first had to count the keys that it deleted.
     fn on_txn_results(&mut self, session: SessionId, sequence: u64, results: Results) {
         match self.awaiting_call(session, sequence) {
             Some(id) => self.writes.on_txn_results(id, results),
@@ -279,6 +304,7 @@ impl<T> Session<T> {
     fn on_replies(&mut self, from: NodeId, replies: &[Reply], now: Duration) {
         let (mut has_progress, mut is_session_gone) = (false, false);
         self.effects.reserve(replies.len());
+
         for reply in replies {
             let Some(id) = self.awaiting_call(reply.session, reply.sequence) else {
                 ignore_stale_reply(from, reply);
@@ -292,17 +318,20 @@ impl<T> Session<T> {
                 FollowUp::None => {}
                 FollowUp::Fence => self.lifecycle.fence_unknown_writes(now),
                 FollowUp::SessionClosed => self.on_session_ended(now),
-                // The remaining replies are read first: each may prove that its write did nothing.
+                // Process the remaining replies before ending the session. Each may prove that its
+                // write had no effect, so that the write can be retried in a new session.
                 FollowUp::SessionGone => is_session_gone = true,
             }
         }
+
         if is_session_gone {
             self.on_session_ended(now);
         }
     }
 
-    /// A transaction has committed, but learners are still counting the keys that it deleted. It
-    /// stops being a write and continues as a query.
+    /// Handles a transaction that has committed, but whose results aren't ready because learners
+    /// are still counting the keys that it deleted. From here on, the session tracks the
+    /// transaction as a query for those results instead of as a write.
     fn on_counting(&mut self, &Reply { session, sequence, slot, outcome }: &Reply, now: Duration) {
         let Outcome::Txn { held, revision } = outcome else { return };
         let Some(id) = self.awaiting_call(session, sequence) else { return };
@@ -317,14 +346,21 @@ impl<T> Session<T> {
         if self.router.on_latency_probe_reply(from, &reply, now) {
             return;
         }
-        // A learner without a quorum is busy for good, once its reads have piled up.
+
+        // A Busy reply must not restart the learner's timeout. A learner without a quorum replies
+        // Busy indefinitely once its reads have piled up, so the client would never fail over.
         if reply.sight.is_progress() {
             self.router.on_read_reply(from, now);
         }
+
+        // A write that exceeds the known maximum value size is paused while a query reads the
+        // current limit. If this is the reply to that query, either refuse the write or let it
+        // proceed.
         if let Some(write) = self.limits.on_reply(&reply) {
             self.writes.refuse_if_too_long(write, &self.limits.get(), &mut self.effects);
             self.pause_writes();
         }
+
         let compacted = self.compactions.get(&from).copied().unwrap_or_default();
         let sender = Sender { is_attached: self.router.is_attached_learner(from), compacted };
         let learners = self.router.learner_count();
@@ -332,7 +368,7 @@ impl<T> Session<T> {
     }
 }
 
-/// The call has ended, or its session has.
+/// Logs a reply whose write has already completed, or whose session has ended.
 fn ignore_stale_reply(from: NodeId, reply: &Reply) {
     trace!(%from, session = %reply.session, sequence = reply.sequence, "ignores a stale reply to a write");
 }

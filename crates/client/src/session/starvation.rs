@@ -1,24 +1,27 @@
-//! Tells when the attached learner serves no linearizable read (I26).
+//! Detects an attached learner that serves no linearizable reads, so that the client can fail over.
 //!
-//! A learner that reaches the leader but no quorum still answers writes and stale reads. Those
-//! replies restart its timeout, so that alone would never move a busy client on.
+//! In a partial partition, a learner may reach the leader but not a quorum of acceptors. It then
+//! can't serve linearizable reads, but still replies to writes and stale reads. Each such reply
+//! restarts the client's timeout for that learner, so the timeout alone would never make a busy
+//! client fail over.
 
 use std::time::Duration;
 
 use synod_protocol::message::Consistency;
 
-/// How long linearizable reads may be retried at one learner without any success. An election takes
-/// less.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// How long linearizable reads may be retried at one learner without any success. This is longer
+/// than a leader election takes.
+const STARVATION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Since when linearizable reads have been retried without any success.
+/// When the client began to retry linearizable reads, or `None` if it hasn't retried any since one
+/// last succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Starvation(Option<Duration>);
 
 impl Starvation {
-    /// A read is retried. Returns whether the client should leave its learner.
+    /// Records the retry of a read. Returns whether the client should fail over to another learner.
     pub(super) fn on_retry(&mut self, consistency: Consistency, now: Duration) -> bool {
-        consistency == Consistency::Linearizable && now >= *self.0.get_or_insert(now) + PATIENCE
+        consistency == Consistency::Linearizable && now >= *self.0.get_or_insert(now) + STARVATION_TIMEOUT
     }
 
     /// The learner has served a read.

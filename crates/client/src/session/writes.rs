@@ -1,9 +1,17 @@
-//! Writes: batching them into proposals, retrying them, and ending each with a true outcome.
+//! The writes of a client's session: batching them into proposals, retrying them, and reporting
+//! whether each succeeded, failed for certain, or has an unknown outcome.
 //!
-//! Retries are idempotent (S9): a write keeps its sequence number, by which the cluster
-//! deduplicates its copies (`calls`). All writes that are ready share one proposal. A proposal is
-//! retried after a timeout with exponential backoff, and at once if it is refused or its connection
-//! is lost (`in_flight`). While the cluster is busy, `congestion` limits the bytes in flight.
+//! All writes that are ready share one proposal. A proposal is retried after a timeout with
+//! exponential backoff, and without waiting for the timeout if it is refused or its connection is
+//! lost. Each retry sends another *copy* of a write under the same sequence number. The cluster
+//! deduplicates the copies, so the write takes effect at most once (rule S9).
+//!
+//! A write with an unknown outcome is *fenced*, so that it can't take effect later. To do that, the
+//! session sends a *renewal* (an empty write), which reports that all lower sequence numbers are
+//! finished.
+//!
+//! `calls` holds the pending writes, and `in_flight` the proposals. While the cluster is busy,
+//! `congestion` limits the bytes in flight.
 
 mod calls;
 mod congestion;
@@ -29,47 +37,53 @@ use calls::{Call, Calls};
 use congestion::Congestion;
 use in_flight::{InFlight, Proposal};
 
-/// This many unsent writes may wait even while the cluster is busy.
+/// The maximum number of unsent writes while the cluster is busy. At other times, the limit may be
+/// higher.
 pub(super) const MIN_UNSENT_LIMIT: u64 = 1_024;
 /// A proposal is sent once its commands have this many bytes. The last command may exceed it.
 const PROPOSAL_BYTES: Cap<usize> = Cap::size(wire::CAP_CLIENT / 4, 1..=200);
-/// A proposal of this many bytes isn't retried while any transfer may delay it or its replies.
+/// A proposal of at least this size counts as large. A large proposal isn't retried while a peer
+/// reports a *transfer* (a large message that is arriving slowly), which may be delaying the
+/// proposal or its replies.
 const LARGE_PROPOSAL_BYTES: usize = 16 << 10;
-/// More open writes than this are a backlog, and so are more bytes than the next.
+/// The session has a backlog if it has more pending writes than this, or if their total size
+/// exceeds `BACKLOG_BYTES`.
 const BACKLOG_CALLS: usize = 16;
 const BACKLOG_BYTES: u64 = 64 << 10;
 /// The shortest timeout of a proposal. The timeout is longer while replies are slow.
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
-/// The timeout doubles up to this, plus four round trips.
+/// The timeout of a proposal doubles until it reaches this value plus four round trips.
 const MAX_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The longest timeout. It must not grow for ever if replies are lost again and again.
+/// The upper limit of a timeout. Without a limit, the timeout would grow forever if replies kept
+/// getting lost.
 fn max_timeout(max_round_trip: Duration) -> Duration {
     MAX_TIMEOUT + max_round_trip * 4
 }
 
-/// Limits an estimated timeout to the longest one.
+/// Caps an estimated timeout at `max_timeout`.
 pub(super) fn cap_timeout(estimate: Duration, max_round_trip: impl FnOnce() -> Duration) -> Duration {
     if estimate <= MAX_TIMEOUT { estimate } else { estimate.min(max_timeout(max_round_trip())) }
 }
 
-/// Where a proposal goes.
+/// The node to which a proposal is sent, and the delays that affect the proposal's timeout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Destination {
     /// A proposer, or a learner that forwards the proposal to the leader.
     pub(super) node: NodeId,
     /// The round-trip time of the slowest connected peer.
     pub(super) max_round_trip: Duration,
-    /// What slow disks add to a write.
+    /// The latency that slow disks add to a write.
     pub(super) disk_delay: Duration,
 }
 
-/// What the reply to a write means for the session.
+/// The action that the session must take after the reply to a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(super) enum FollowUp {
     None,
-    /// A user's write has ended as unknown, and must be fenced.
+    /// An application's write has ended with an unknown outcome. It must be fenced, so that it
+    /// can't take effect later.
     Fence,
     /// The write was the session's `Close`, and has succeeded.
     SessionClosed,
@@ -77,11 +91,11 @@ pub(super) enum FollowUp {
     SessionGone,
 }
 
-/// A user's request to fence all earlier writes. It waits until they have ended, and then becomes a
-/// renewal of the session, which carries a low-water mark above them.
+/// A pending `Client::settle` request, which fences all earlier writes. It waits until those writes
+/// have completed, successfully or not, and is then sent as a renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Fence<T> {
-    /// The first write that was made after it.
+    /// The ID of the first write that began after this fence.
     next_id: CallId,
     reply_to: T,
     deadline: Duration,
@@ -94,14 +108,16 @@ pub(super) struct Writes<T> {
     in_flight: InFlight,
     congestion: Congestion,
     latency: LatencyEstimator,
-    /// The tag of the latest proposal. A refusal names its proposal by the tag, counted from 1.
+    /// The tag of the latest proposal. Tags number the proposals from 1, and a refusal identifies
+    /// its proposal by the tag.
     last_tag: u64,
-    /// When the latest reply to a waiting write came.
+    /// When the latest reply to a pending write arrived.
     last_reply_at: Option<Duration>,
 }
 
 impl<T> Writes<T> {
-    /// `window` is the most sequence numbers that the cluster deduplicates for one session.
+    /// `window` is the size of the *session window*: how many consecutive sequence numbers the
+    /// cluster can deduplicate for one session. Further writes must wait.
     pub(super) fn new(window: u64) -> Writes<T> {
         Writes {
             calls: Calls::new(window),
@@ -114,7 +130,7 @@ impl<T> Writes<T> {
         }
     }
 
-    /// Queues a write. The session's own renewals have no `reply_to`.
+    /// Queues a write. `reply_to` is `None` for the session's automatic renewals.
     #[inline]
     pub(super) fn begin(&mut self, operation: Operation<Bytes>, reply_to: Option<T>, deadline: Duration) {
         self.calls.begin(operation, reply_to, deadline);
@@ -125,12 +141,13 @@ impl<T> Writes<T> {
         self.calls.next_id()
     }
 
-    /// Sends no write from `id` on, until this is called again.
+    /// Holds back the write `id` and all later writes, until the next call of this method. `None`
+    /// releases all writes.
     pub(super) fn pause_from(&mut self, id: Option<CallId>) {
         self.calls.pause_from(id);
     }
 
-    /// Whether this write hasn't ended.
+    /// Whether this write is still pending.
     pub(super) fn contains(&self, id: CallId) -> bool {
         self.calls.contains(id)
     }
@@ -139,7 +156,7 @@ impl<T> Writes<T> {
         self.calls.get(id).map(|call| call.operation.borrowed())
     }
 
-    /// Ends a paused write if it exceeds these limits.
+    /// Fails a write that was held back if it exceeds these limits.
     pub(super) fn refuse_if_too_long(&mut self, id: CallId, limits: &Limits, effects: &mut Effects<T>) {
         if let Some(Err(refusal)) = self.calls.get(id).map(|call| call.operation.borrowed().check(limits))
             && let Some(reply_to) = self.calls.remove(id).and_then(|call| call.reply_to)
@@ -157,8 +174,8 @@ impl<T> Writes<T> {
         !self.fences.is_empty()
     }
 
-    /// Fails the fences whose deadline is `until` or earlier with `cause`, and sends those whose
-    /// writes have ended.
+    /// Fails each fence whose deadline is at or before `until`, with the error `cause`. For each
+    /// remaining fence, queues the renewal once all writes before the fence have completed.
     pub(super) fn advance_fences(&mut self, until: Duration, cause: &Failure, effects: &mut Effects<T>) {
         for fence in std::mem::take(&mut self.fences) {
             if fence.deadline <= until {
@@ -171,7 +188,7 @@ impl<T> Writes<T> {
         }
     }
 
-    /// How many more writes may wait to be sent.
+    /// How many more writes the application may queue before it gets backpressure.
     pub(super) fn credit(&self) -> u64 {
         let window = self.calls.window_size();
         let limit = if self.congestion.is_busy() { MIN_UNSENT_LIMIT } else { window.max(MIN_UNSENT_LIMIT) };
@@ -192,12 +209,12 @@ impl<T> Writes<T> {
             || self.calls.iter().map(Call::bytes).sum::<u64>() > BACKLOG_BYTES
     }
 
-    /// Whether any write of the user hasn't ended.
+    /// Whether any write from the application is pending. Renewals and `Close` don't count.
     pub(super) fn has_user_calls(&self) -> bool {
         self.calls.iter().any(Call::is_from_user)
     }
 
-    /// Whether a write waits to be sent, and fits the session window.
+    /// Whether a write is *ready*: it is waiting to be sent, and fits in the session window.
     pub(super) fn has_ready(&mut self) -> bool {
         self.calls.has_ready()
     }
@@ -207,12 +224,12 @@ impl<T> Writes<T> {
         self.congestion.allows(self.calls.in_flight_bytes()) && self.calls.has_ready()
     }
 
-    /// Whether any write that was sent waits for its reply.
+    /// Whether any write that was sent is waiting for its reply.
     pub(super) fn awaits_replies(&self) -> bool {
         self.calls.awaits_replies()
     }
 
-    /// The sequence numbers that wait for their replies, in order.
+    /// The sequence numbers of the writes that are waiting for their replies, in order.
     pub(super) fn awaited_sequences(&self) -> impl Iterator<Item = u64> + '_ {
         self.calls.awaited().map(|(sequence, _)| sequence)
     }
@@ -227,7 +244,7 @@ impl<T> Writes<T> {
         self.latency.timeout()
     }
 
-    /// When the next deadline comes, or the next proposal times out.
+    /// The time of the next deadline or proposal timeout. `grace` extends the deadlines of writes.
     pub(super) fn next_wake(&self, grace: Duration) -> Option<Duration> {
         let deadline = self.calls.next_deadline().map(|deadline| deadline.saturating_add(grace));
         let wake = match (deadline, self.in_flight.next_due()) {
@@ -248,8 +265,8 @@ impl<T> Writes<T> {
         self.in_flight.check_invariants(self.last_tag);
     }
 
-    /// Proposes to open a session, after `timeouts` attempts without a reply. Returns the tag and
-    /// the timeout of the proposal.
+    /// Sends a proposal that opens a session. `timeouts` is the number of earlier attempts that got
+    /// no reply. Returns the tag and the timeout of the proposal.
     pub(super) fn propose_open(
         &mut self,
         nonce: u128,
@@ -282,13 +299,14 @@ impl<T> Writes<T> {
         let mut propose = |writes: &mut Self, batch: &mut BatchBuilder, calls: Vec<CallId>, timeouts: u32| {
             let timeout = writes.backoff(timeouts, to, random);
             let is_large = batch.len() >= LARGE_PROPOSAL_BYTES;
-            // A large proposal gets a microsecond more for each byte. Otherwise it could be sent
-            // again before the first report of its transfer has come.
+            // Extend the timeout of a large proposal by one microsecond per byte. On a slow link,
+            // it could otherwise be resent before the peer first reports that it is arriving.
             let due = now + timeout + Duration::from_micros(if is_large { batch.len() as u64 } else { 0 });
             let tag = writes.send(to.node, batch.finish().0, effects);
             let proposal = Proposal { to: to.node, sent_at: now, timeout, due, is_large, calls };
             writes.in_flight.insert(tag, proposal);
         };
+
         let mut batch = BatchBuilder::default();
         let (mut calls, mut timeouts, max_bytes) = (Vec::new(), 0, PROPOSAL_BYTES.get());
         while self.congestion.allows(self.calls.in_flight_bytes())
@@ -303,6 +321,7 @@ impl<T> Writes<T> {
                 propose(self, &mut batch, std::mem::take(&mut calls), timeouts);
             }
         }
+
         if !batch.is_empty() {
             propose(self, &mut batch, calls, timeouts);
         }
@@ -323,14 +342,15 @@ impl<T> Writes<T> {
         self.last_tag
     }
 
-    /// The timeout of a proposal after `timeouts` earlier ones: exponential backoff with jitter.
+    /// The timeout of a proposal whose writes have already timed out `timeouts` times. It grows
+    /// exponentially, with jitter.
     fn backoff(&self, timeouts: u32, to: Destination, random: &mut Random) -> Duration {
         let min = MIN_TIMEOUT.max(self.latency.timeout());
         Backoff::new(min, max_timeout(to.max_round_trip)).jittered(timeouts, random) + to.disk_delay
     }
 
-    /// Finds the next proposal that has timed out, and queues its writes for a retry. Returns its
-    /// receiver, and the highest number of timeouts among those writes.
+    /// Finds the next proposal that has timed out, and queues its writes for a retry. Returns the
+    /// node to which it was sent, and the highest number of timeouts among those writes.
     pub(super) fn take_timeout(
         &mut self,
         now: Duration,
@@ -341,23 +361,27 @@ impl<T> Writes<T> {
             if proposal.calls.is_empty() {
                 continue;
             }
+
             let Proposal { to, sent_at, timeout, .. } = proposal;
-            // If other writes get replies, the leader is only slow. Retries would make it slower.
+            // If other writes get replies, the leader is only slow, and retries would make it
+            // slower. So keep waiting, unless the proposal is older than `MAX_TIMEOUT`.
             let has_progress = self.last_reply_at.is_some_and(|at| at > sent_at && now < at + timeout);
             if has_progress && is_leader(to) && now < sent_at + MAX_TIMEOUT {
                 self.in_flight.insert(tag, Proposal { due: now + timeout, ..proposal });
                 continue;
             }
+
             let timeouts = proposal.calls.iter().filter_map(|id| self.calls.on_timeout(*id, tag)).max();
-            // The proposal is remembered while its writes wait, because a refusal may still come.
+            // Keep tracking the proposal. A refusal may still arrive, and would prove that these
+            // copies had no effect.
             self.in_flight.insert(tag, Proposal { due: now + MAX_TIMEOUT, ..proposal });
             return Some((to, timeouts.unwrap_or(0)));
         }
         None
     }
 
-    /// Retries no large proposal before `until`, nor any that went to `node`. Returns whether a
-    /// large one is unanswered.
+    /// Postpones to `until` the retries of all large proposals, and of all proposals that were sent
+    /// to `node`. Returns whether any large proposal is unanswered.
     pub(super) fn postpone_retries(&mut self, node: Option<NodeId>, until: Duration) -> bool {
         let mut has_large = false;
         self.in_flight.postpone(until, |proposal| {
@@ -368,7 +392,7 @@ impl<T> Writes<T> {
         has_large
     }
 
-    /// Queues every write for a retry whose latest copy went to `node`.
+    /// Queues a retry for every write whose latest copy was sent to `node`.
     pub(super) fn resend_proposals_to(&mut self, node: NodeId) {
         for (tag, proposal) in self.in_flight.sent_to(node) {
             for id in &proposal.calls {
@@ -392,7 +416,7 @@ impl<T> Writes<T> {
         self.congestion.on_busy(sent_at, self.calls.in_flight_bytes(), paused_until, now);
     }
 
-    /// Lifts the congestion window if the last Busy was long ago.
+    /// Stops applying the congestion window if the last Busy refusal was long ago.
     pub(super) fn expire_congestion(&mut self, now: Duration) {
         self.congestion.expire(now);
     }
@@ -433,9 +457,11 @@ impl<T> Writes<T> {
             ignore_mismatched_reply(reply);
             return FollowUp::None;
         }
+
         let Some(call) = self.calls.remove(id) else { return FollowUp::None };
         self.congestion.on_reply(call.bytes());
         self.latency.record(now.saturating_sub(call.first_sent_at));
+
         if let Some(reply_to) = call.reply_to {
             let value = match outcome {
                 Outcome::Txn { held, revision } => {
@@ -451,8 +477,9 @@ impl<T> Writes<T> {
     /// Ends a write that the state machine has refused.
     fn complete_refused(&mut self, id: CallId, refusal: Refusal, effects: &mut Effects<T>) -> FollowUp {
         let Some(call) = self.calls.remove(id) else { return FollowUp::None };
-        // A refusal that the cluster doesn't record for deduplication holds for one copy only.
-        // Another copy of the write may take effect, or may have.
+        // The cluster caches most refusals, and then refuses every copy of the write alike. An
+        // uncached refusal applies to one copy only. If there are other copies, one of them may
+        // take effect or have done so, and the outcome is unknown.
         if !refusal.is_cached() && call.unresolved_copies > 1 {
             let needs_fence = self.abandon(call, || refusal.into(), effects);
             return if needs_fence { FollowUp::Fence } else { FollowUp::None };
@@ -463,16 +490,17 @@ impl<T> Writes<T> {
         FollowUp::None
     }
 
-    /// Removes a write that has been applied, but whose result another component delivers. Returns
-    /// its `reply_to` and its deadline.
+    /// Removes a write that has been applied, without completing it. The caller takes over
+    /// delivering the result. Returns the write's `reply_to` and its deadline.
     pub(super) fn hand_over(&mut self, id: CallId) -> Option<(T, Duration)> {
         let call = self.calls.remove(id)?;
         self.congestion.on_reply(call.bytes());
         Some((call.reply_to?, call.deadline))
     }
 
-    /// Ends the writes whose deadline is `until` or earlier. `cause` says why no node took a write.
-    /// Returns whether a user's write has ended as unknown, and must be fenced.
+    /// Completes the writes whose deadline is at or before `until`. `cause` provides the error for
+    /// a write that no node accepted. Returns whether an application's write has ended with an
+    /// unknown outcome, and must be fenced.
     #[must_use]
     pub(super) fn expire(
         &mut self,
@@ -487,8 +515,8 @@ impl<T> Writes<T> {
         needs_fence
     }
 
-    /// Ends the writes that may have taken effect in `session`, and queues the others for the next
-    /// session. `cause` and the result are as for [`Writes::expire`].
+    /// Completes the writes that may have taken effect in `session`, and queues the others for the
+    /// next session. `cause` and the return value have the same meaning as in [`Writes::expire`].
     #[must_use]
     pub(super) fn on_session_ended(
         &mut self,
@@ -498,6 +526,7 @@ impl<T> Writes<T> {
     ) -> bool {
         self.check_invariants();
         self.in_flight.clear();
+
         let mut needs_fence = false;
         for call in self.calls.reset() {
             match call {
@@ -510,8 +539,9 @@ impl<T> Writes<T> {
         needs_fence
     }
 
-    /// Ends a write without a reply. It has failed for certain if all its copies were refused, and
-    /// is unknown otherwise. Returns whether it must be fenced.
+    /// Completes a write that has no conclusive reply. The write has failed for certain if all its
+    /// copies were refused, and otherwise its outcome is unknown. Returns whether the write must be
+    /// fenced.
     fn abandon(&self, call: Call<T>, cause: impl FnOnce() -> Failure, effects: &mut Effects<T>) -> bool {
         let error = if call.unresolved_copies > 0 {
             CallError::Unknown
@@ -520,6 +550,7 @@ impl<T> Writes<T> {
         } else {
             cause().into()
         };
+
         let needs_fence = error == CallError::Unknown && call.is_from_user();
         if let Some(reply_to) = call.reply_to {
             effects.complete(reply_to, Err(error));
@@ -528,8 +559,8 @@ impl<T> Writes<T> {
     }
 }
 
-/// Adds a command to a proposal. The first command names the actor, so that the leader knows to
-/// whom its fair scheduling must charge the proposal.
+/// Adds a command to a proposal. The first command names the `actor` (the user on whose behalf the
+/// client acts), so that the leader's fair scheduling can charge the proposal to that user.
 #[inline]
 fn push_command(batch: &mut BatchBuilder, command: &Command<'_>, actor: Option<&Actor>) {
     match actor {
@@ -538,7 +569,8 @@ fn push_command(batch: &mut BatchBuilder, command: &Command<'_>, actor: Option<&
     }
 }
 
-/// A sequence number names one write for ever (S9), so its reply must fit that write's operation.
+/// Logs a reply that doesn't match the operation of its write. This should never happen, because a
+/// sequence number always identifies the same write.
 fn ignore_mismatched_reply(reply: &Reply) {
     warn!(session = %reply.session, sequence = reply.sequence, outcome = ?reply.outcome, "S9: ignores a reply to another kind of call");
 }

@@ -1,9 +1,14 @@
-//! Applies etcd's changes at Synod, in their order.
+//! Replays etcd's changes in Synod, in order. This is the phase of a live migration that follows
+//! the initial copy.
 //!
-//! While the copy is *exact*, each of etcd's revisions becomes the same revision here: a command
-//! carries many of them, and is refused unless it follows the last one. A delete of many keys is
-//! sent as their ranges, or as the end of their lease. Once somebody else has written, the changes
-//! are still copied, but the two stores number them differently.
+//! The copy is *exact* as long as each etcd revision has the same number in Synod. Each revision
+//! becomes one *step*, and one `Follow` command carries many steps. For an exact copy, the command
+//! names the revision before its first step, and Synod rejects the command if its own revision
+//! differs. A revision that deletes too many keys for one command is sent as range deletes, or as
+//! the end of the keys' lease.
+//!
+//! Once a client has written to Synod, the copy has *diverged*. etcd's changes are still copied,
+//! but the two stores number their revisions differently.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,44 +33,50 @@ use crate::api::etcdserverpb::{Event, KeyValue, RangeRequest};
 use crate::convert::{etcd_revision, parse_lease_id};
 use crate::etcd_client::EtcdClient;
 
-/// What a change takes in a command beside its keys and its value, at most.
+/// An upper bound for the encoded size of one change, excluding its keys and its value.
 const ACTION_BYTES: usize = 32;
-/// What a command may take beyond the cluster's largest value.
+/// The number of bytes by which a command may exceed the cluster's maximum value size.
 const SPARE_BYTES: usize = 60 << 10;
-/// Revisions share a command up to this size.
+/// Several revisions are batched into one command up to this size.
 const BATCH_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
-/// A revision with more changes is large. Every cluster version takes a transaction of so many.
+/// Maximum number of changes in an ordinary transaction, and in each part of a revision that is
+/// split. Every cluster version accepts a transaction of this size.
 const MAX_CHANGES: usize = 256;
 
-/// One revision, or a part of one, that is to be sent.
+/// A step that is waiting to be sent to Synod. It is one etcd revision, or a part of one.
 #[derive(Debug)]
-struct Planned {
+struct PlannedStep {
     step: FollowStep,
     bytes: usize,
-    /// A key that it changes, with its new value.
+    /// One key that the step changes, and its new value, or `None` for a delete. Reading this key
+    /// shows whether the step has taken effect.
     witness: (Bytes, Option<Bytes>),
-    /// If the step has ranges that hold only for an exact copy: the changes of single keys.
-    singly: Option<Vec<Action<Bytes>>>,
-    /// If the step ends a lease: etcd's deletes of its keys.
+    /// The original changes of single keys, if the step uses range deletes. They replace the step
+    /// if the copy diverges, because the ranges are only correct for an exact copy.
+    single_key_actions: Option<Vec<Action<Bytes>>>,
+    /// The deletes with which etcd removed the lease's keys, if the step ends a lease.
     deletes: Vec<Action<Bytes>>,
 }
 
+/// Converts etcd's watch events into steps, and applies those steps to Synod.
 #[derive(Debug)]
 pub(super) struct Follower {
     client: Client,
-    /// Synod's limits, with a raised one once a revision has needed it.
+    /// Synod's size limits. The value limit is fetched again whenever a revision exceeds it,
+    /// because it may have been raised.
     limits: Limits,
     leases: Arc<LeaseCopies>,
-    /// Whether the cluster takes the import's administrative commands.
+    /// Whether the cluster accepts the import's administrative commands. If not, each step is sent
+    /// as an ordinary transaction or lease revocation.
     can_batch: bool,
     attachments: Attachments,
-    /// Every change up to this revision of etcd is applied or pending.
+    /// Every change up to this etcd revision is either applied or in `pending`.
     revision: i64,
-    pending: VecDeque<Planned>,
-    /// While the copy is exact: Synod's revision before the pending steps.
+    pending: VecDeque<PlannedStep>,
+    /// Synod's revision before the pending steps, or `None` if the copy isn't exact.
     exact: Option<Revision>,
     baseline: Baseline,
-    /// Whether it has said that etcd's changes overwrite those of Synod's clients.
+    /// Whether the follower has printed the warning that the two stores have diverged.
     has_diverged: bool,
 }
 
@@ -80,6 +91,7 @@ fn size(action: &Action<Bytes>) -> usize {
         }
 }
 
+/// Returns the key of the first action, and its new value if the action is a put.
 fn witness(actions: &[Action<Bytes>]) -> (Bytes, Option<Bytes>) {
     match actions.first() {
         Some(Action::Put { key, value, .. }) => (key.clone(), Some(value.clone())),
@@ -103,17 +115,24 @@ pub(super) fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-impl Planned {
-    fn change(actions: Vec<Action<Bytes>>) -> Planned {
+impl PlannedStep {
+    fn change(actions: Vec<Action<Bytes>>) -> PlannedStep {
         let bytes = actions.iter().map(size).sum();
         let witness = witness(&actions);
-        Planned { step: FollowStep::Change(actions), bytes, witness, singly: None, deletes: Vec::new() }
+        PlannedStep {
+            step: FollowStep::Change(actions),
+            bytes,
+            witness,
+            single_key_actions: None,
+            deletes: Vec::new(),
+        }
     }
 }
 
 impl Follower {
-    /// Synod has etcd's keys as they were at `revision`, with these attachments. If the copy is
-    /// exact, `exact` is Synod's revision.
+    /// Creates a follower for a Synod cluster that has etcd's keys as they were at `revision`.
+    /// `attachments` has the leases of those keys. If the copy is exact, `exact` is Synod's
+    /// revision.
     pub(super) fn new(
         client: Client,
         leases: Arc<LeaseCopies>,
@@ -137,7 +156,7 @@ impl Follower {
         }
     }
 
-    /// Ends its account of what it has written.
+    /// Takes the record of which keys the import has written, and leaves an empty record behind.
     pub(super) fn take_baseline(&mut self) -> Baseline {
         std::mem::take(&mut self.baseline)
     }
@@ -146,7 +165,7 @@ impl Follower {
         self.revision
     }
 
-    /// How many of the keys etcd had at [`Follower::revision`].
+    /// The number of keys that etcd had in the imported range at [`Follower::revision`].
     pub(super) fn key_count(&self) -> u64 {
         self.attachments.key_count()
     }
@@ -155,29 +174,31 @@ impl Follower {
         self.exact.is_some()
     }
 
-    /// Whether it has found that the two stores have gone apart.
+    /// Whether the follower has detected that the two stores have diverged.
     pub(super) fn has_diverged(&self) -> bool {
         self.has_diverged
     }
 
-    /// The revision at which an exact copy has left Synod.
+    /// Synod's revision after the applied steps, if the copy is still exact.
     pub(super) fn exact_revision(&self) -> Option<Revision> {
         self.exact
     }
 
-    /// Sends what is pending, and ends the copies of leases that have ended without keys.
+    /// Sends the pending steps, and fails if a lease has expired in Synod with its keys. Then ends
+    /// the copies of the leases that have ended in etcd and have no keys.
     pub(super) async fn settle_leases(&mut self, source: &EtcdClient) -> Result<()> {
         self.flush(source).await?;
         self.leases.check_lapsed(|lease| self.attachments.keys_of(lease)).await?;
         self.leases.end_unused(|lease| self.attachments.has_keys(lease)).await
     }
 
-    /// Applies whole revisions. After an error, it goes on behind [`Follower::revision`].
+    /// Applies `events`, which must consist of complete revisions. After an error, the caller must
+    /// resume with the events after [`Follower::revision`].
     pub(super) async fn apply(&mut self, source: &EtcdClient, events: Vec<Event>) -> Result<()> {
-        let named = events.iter().filter_map(|event| parse_lease_id(event.kv.as_ref()?.lease));
-        let named = BTreeSet::from_iter(named);
-        self.leases.refresh_known(source, &named).await?;
-        self.leases.ensure(source, named).await?;
+        let lease_ids = events.iter().filter_map(|event| parse_lease_id(event.kv.as_ref()?.lease));
+        let lease_ids = BTreeSet::from_iter(lease_ids);
+        self.leases.refresh_known(source, &lease_ids).await?;
+        self.leases.ensure(source, lease_ids).await?;
 
         for same in events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
             let revision = revision_of(&same[0]);
@@ -194,8 +215,9 @@ impl Follower {
                     Action::Delete(KeyRange::one(kv.key))
                 })
             };
-            let actions =
-                self.make_acceptable(source, revision, same.iter().filter_map(action).collect()).await?;
+            let actions = self
+                .drop_rejected_changes(source, revision, same.iter().filter_map(action).collect())
+                .await?;
             self.plan(source, revision, actions).await?;
             self.attachments.count(same);
             self.revision = revision;
@@ -204,9 +226,13 @@ impl Follower {
         self.flush(source).await
     }
 
-    /// The changes of one revision, without what Synod would refuse of them. The leases that they
-    /// name get the time to live that they have in etcd.
-    async fn make_acceptable(
+    /// Returns the changes of one revision, without the changes that Synod would reject. Those are
+    /// oversized puts, and all but the last change of a key that changes twice. Dropping a change
+    /// makes the copy diverge. Fails if a key with an oversized put is still too large in etcd.
+    ///
+    /// If etcd has granted a lease ID again with a different TTL, this function also recreates that
+    /// lease in Synod.
+    async fn drop_rejected_changes(
         &mut self,
         source: &EtcdClient,
         revision: i64,
@@ -228,7 +254,8 @@ impl Follower {
         let mut seen = BTreeSet::new();
         let mut kept = Vec::new();
         let mut reason = None;
-        // Backwards, so that the last change of each key is the one that is kept.
+
+        // Iterate backwards, so that the last change of each key is the one that is kept.
         for action in actions.into_iter().rev() {
             let (key, value) = witness(std::slice::from_ref(&action));
             let name = || excerpt(&escape(&key));
@@ -263,24 +290,31 @@ impl Follower {
         Ok(kept)
     }
 
+    /// The maximum size of one command.
     fn max_bytes(&self) -> usize {
         usize::try_from(self.limits.value_bytes).unwrap_or(usize::MAX).saturating_add(SPARE_BYTES)
     }
 
+    /// Whether these actions fit into one command.
     fn fits(&self, actions: &[Action<Bytes>]) -> bool {
         (self.can_batch || actions.len() <= MAX_CHANGES)
             && actions.iter().map(size).sum::<usize>() <= self.max_bytes()
     }
 
-    /// Plans one revision. If that fails, nothing of it is planned.
+    /// Converts one revision into steps, and appends them to `pending`. If this fails, no step of
+    /// the revision has been appended.
     async fn plan(&mut self, source: &EtcdClient, revision: i64, actions: Vec<Action<Bytes>>) -> Result<()> {
         let fits = self.fits(&actions);
+
+        // If the revision deletes exactly the keys of one lease, that lease may have ended in etcd.
+        // After an expiry, the keys must stay in Synod if a client renews the lease there. After a
+        // revocation, ending the lease is only a shorter way to delete many keys.
         if let Some(lease) = self.attachments.emptied_by(&actions) {
-            let end = |unless_renewed_since| Planned {
+            let end = |unless_renewed_since| PlannedStep {
                 step: FollowStep::End { lease, unless_renewed_since },
                 bytes: ACTION_BYTES,
                 witness: witness(&actions),
-                singly: None,
+                single_key_actions: None,
                 deletes: actions.clone(),
             };
             let planned = match self.leases.fate(source, lease, !fits).await? {
@@ -290,7 +324,7 @@ impl Follower {
                 Fate::Expired if self.can_batch => Some(end(Some(Slot::ZERO))),
                 Fate::Expired => {
                     if self.leases.is_held(lease).await {
-                        self.keep_expired(lease);
+                        self.warn_expired_but_held(lease);
                     }
                     self.leases.release(lease).await;
                     self.attachments.apply(&actions);
@@ -304,29 +338,34 @@ impl Follower {
             }
         }
 
+        // A revision that is too large may fit once its deletes are merged into ranges. Finding the
+        // ranges requires that Synod has applied all earlier revisions.
         let mut ranges = None;
         if !fits {
             self.flush(source).await?;
             if self.is_exact() {
-                ranges = Some(self.with_ranges(&actions).await?).filter(|ranges| self.fits(ranges));
+                ranges =
+                    Some(self.merge_deletes_into_ranges(&actions).await?).filter(|ranges| self.fits(ranges));
             }
         }
 
         self.attachments.apply(&actions);
         if let Some(ranges) = ranges {
-            self.pending.push_back(Planned { singly: Some(actions), ..Planned::change(ranges) });
+            self.pending
+                .push_back(PlannedStep { single_key_actions: Some(actions), ..PlannedStep::change(ranges) });
         } else if fits {
-            self.pending.push_back(Planned::change(actions));
+            self.pending.push_back(PlannedStep::change(actions));
         } else {
             self.diverge(&format!(
                 "revision {revision} is larger than a transaction here may be, and is copied in parts"
             ));
-            self.pending.extend(self.in_parts(actions));
+            self.pending.extend(self.split_into_steps(actions));
         }
         Ok(())
     }
 
-    fn in_parts(&self, actions: Vec<Action<Bytes>>) -> Vec<Planned> {
+    /// Splits the changes of one revision into several steps, each of which fits into a command.
+    fn split_into_steps(&self, actions: Vec<Action<Bytes>>) -> Vec<PlannedStep> {
         let (mut parts, mut bytes): (Vec<Vec<Action<Bytes>>>, _) = (Vec::new(), 0);
         for action in actions {
             bytes += size(&action);
@@ -338,13 +377,16 @@ impl Follower {
                 }
             }
         }
-        parts.into_iter().map(Planned::change).collect()
+        parts.into_iter().map(PlannedStep::change).collect()
     }
 
-    /// The same changes, with one range for each run of deleted keys. Synod has what etcd had
-    /// before them, so a run is a stretch in which it has no other key. They are found by
-    /// bisection.
-    async fn with_ranges(&self, actions: &[Action<Bytes>]) -> Result<Vec<Action<Bytes>>> {
+    /// Returns the same changes, with each run of deleted keys replaced by one range delete.
+    ///
+    /// Synod has exactly the keys that etcd had before these changes. A run of deletes can
+    /// therefore become a range if Synod has no other key in that range, and none of the puts falls
+    /// into it. The runs are found by bisection. For example, if Synod has the keys `a` to `e`, and
+    /// all but `c` are deleted, the result is one range from `a` to `b` and one from `d` to `e`.
+    async fn merge_deletes_into_ranges(&self, actions: &[Action<Bytes>]) -> Result<Vec<Action<Bytes>>> {
         let mut result = Vec::new();
         for same_kind in actions.chunk_by(|one, other| match (one, other) {
             (Action::Delete(one), Action::Delete(other)) => one.first < other.first,
@@ -379,11 +421,15 @@ impl Follower {
     /// Sends all pending steps.
     async fn flush(&mut self, source: &EtcdClient) -> Result<()> {
         while !self.pending.is_empty() {
+            // The range deletes are wrong if the copy has diverged since they were planned.
             if !self.is_exact()
-                && let Some(actions) = self.pending[0].singly.take()
+                && let Some(actions) = self.pending[0].single_key_actions.take()
             {
                 self.pending.pop_front();
-                self.in_parts(actions).into_iter().rev().for_each(|part| self.pending.push_front(part));
+                self.split_into_steps(actions)
+                    .into_iter()
+                    .rev()
+                    .for_each(|part| self.pending.push_front(part));
             }
 
             let count = self.batch_length();
@@ -396,7 +442,7 @@ impl Follower {
                 Err(CallError::Failed(Failure::Refused(refusal))) => self.on_refused(source, refusal).await?,
                 Err(error) if error.is_unknown() || error.is_retryable() => {
                     wait_for_synod(&self.client).await;
-                    self.find_out(count).await;
+                    self.resolve_unknown_outcome(count).await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -404,11 +450,13 @@ impl Follower {
         Ok(())
     }
 
-    /// Fails if one of the first `count` steps would delete a key that a client has written, and
-    /// warns of the first such key that is overwritten.
+    /// Checks the first `count` pending steps against the writes of Synod's clients. Fails if a
+    /// step would delete a key that a client has written. Warns if a step overwrites a client's
+    /// change, unless a divergence has already been reported.
     async fn check_steps(&mut self, count: usize) -> Result<()> {
         let mut deleted = BTreeSet::new();
-        // An earlier attempt at these steps may have taken effect.
+        // A record that equals one of these puts isn't a client's write, because an earlier attempt
+        // to send these steps may have taken effect.
         let mut puts = BTreeSet::new();
         for planned in self.pending.iter().take(count) {
             let actions = match &planned.step {
@@ -464,17 +512,19 @@ impl Follower {
         Ok(())
     }
 
-    /// How many of the pending steps the next command carries.
+    /// The number of pending steps that the next command carries.
     fn batch_length(&self) -> usize {
         let mut bytes = 0;
-        let has_space = |planned: &&Planned| {
+        let has_space = |planned: &&PlannedStep| {
             bytes += planned.bytes;
-            self.can_batch && planned.singly.is_none() && bytes <= BATCH_BYTES.get().min(self.max_bytes())
+            self.can_batch
+                && planned.single_key_actions.is_none()
+                && bytes <= BATCH_BYTES.get().min(self.max_bytes())
         };
         self.pending.iter().take_while(has_space).count().max(1)
     }
 
-    /// Returns how many of the first `count` steps have taken effect.
+    /// Sends the first `count` pending steps. Returns how many of them have taken effect.
     async fn send(&self, count: usize) -> Result<usize, CallError> {
         let mut steps = self.pending.iter().take(count).map(|planned| planned.step.clone());
         if self.can_batch {
@@ -491,6 +541,7 @@ impl Follower {
         Ok(1)
     }
 
+    /// Removes the first `count` pending steps, which Synod has applied, and records their effects.
     async fn on_taken(&mut self, count: usize) {
         self.exact = self.exact.map(|before| Revision(before.0 + count as u64));
         for planned in Vec::from_iter(self.pending.drain(..count)) {
@@ -505,7 +556,8 @@ impl Follower {
         }
     }
 
-    /// The first pending step is refused.
+    /// Handles Synod's rejection of the first pending step. Returns an error unless the step can be
+    /// retried or skipped.
     async fn on_refused(&mut self, source: &EtcdClient, refusal: Refusal) -> Result<()> {
         match (refusal, &self.pending[0].step) {
             (Refusal::NotEmpty { .. }, _) => {
@@ -521,7 +573,7 @@ impl Follower {
             }
             (Refusal::NoLease | Refusal::LeaseExists, &FollowStep::End { lease, .. }) => {
                 if refusal == Refusal::LeaseExists {
-                    self.keep_expired(lease);
+                    self.warn_expired_but_held(lease);
                 } else {
                     self.diverge(&format!("lease {lease} has ended at Synod before it did at etcd"));
                 }
@@ -538,9 +590,10 @@ impl Follower {
         Ok(())
     }
 
-    /// Finds out whether a command with `count` steps, whose outcome is unknown, has taken effect.
-    /// Without an exact copy that doesn't matter, since they can be repeated.
-    async fn find_out(&mut self, count: usize) {
+    /// Determines whether a command with `count` steps took effect, after its outcome was unknown.
+    /// If so, removes those steps from `pending`. This only matters for an exact copy, because the
+    /// steps can otherwise be repeated safely.
+    async fn resolve_unknown_outcome(&mut self, count: usize) {
         let Some(before) = self.exact else { return };
         let (key, value) = self.pending[count - 1].witness.clone();
         let found = loop {
@@ -549,6 +602,7 @@ impl Follower {
                 Err(_) => wait_for_synod(&self.client).await,
             }
         };
+
         let after = Revision(before.0 + count as u64);
         let is_own = found.record.map(|record| (record.value, record.stamp.modified))
             == value.map(|value| (value, after));
@@ -557,14 +611,17 @@ impl Follower {
         }
     }
 
-    fn keep_expired(&mut self, lease: LeaseId) {
+    /// Warns that a lease has expired in etcd, and that its keys stay in Synod because a client
+    /// renews the lease there.
+    fn warn_expired_but_held(&mut self, lease: LeaseId) {
         let reason = format!(
             "lease {lease} has expired at etcd, but its holder renews it at Synod, so its keys stay here"
         );
         if self.is_exact() { self.diverge(&reason) } else { println!("WARNING: {reason}") }
     }
 
-    /// The copy stops being exact.
+    /// Marks the copy as no longer exact, and prints a warning. Does nothing if the copy isn't
+    /// exact.
     fn diverge(&mut self, reason: &str) {
         let Some(last) = self.exact.take() else { return };
         self.baseline.claim_until(last);

@@ -1,4 +1,5 @@
-//! Reads etcd's watch stream for the follower, and says when Synod is level with etcd.
+//! The main loop of a live migration after the initial copy. It passes the events of a watch on
+//! etcd to the `Follower`, and reports when Synod has caught up with etcd.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,17 +18,21 @@ use crate::api::etcdserverpb::{Event, RangeRequest, WatchCreateRequest, WatchRes
 use crate::convert::to_i64;
 use crate::etcd_client::{EtcdClient, etcd_key_range};
 
-/// How often leases are settled, and the import checks whether it is to stop.
+/// How often the loop cleans up the leases that have ended, and checks whether the import should
+/// stop.
 const TICK: Duration = Duration::from_millis(50);
-/// How long it waits for changes, before it asks etcd whether there are any.
-const PATIENCE: Duration = Duration::from_millis(500);
-/// Events that have arrived are applied together, up to about this number.
+/// How long the loop waits for the events up to its target revision, before it checks whether any
+/// changes are still missing.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Events that have already arrived are applied as one batch, up to about this number.
 const MAX_EVENTS: usize = 4_096;
 
-/// What the work of an import and its end know of each other.
+/// The flags through which the import's work and its shutdown logic communicate.
 #[derive(Default)]
 pub(super) struct Signals {
+    /// Whether the initial copy is complete, and the import is following etcd's changes.
     pub(super) is_following: AtomicBool,
+    /// Whether the import has been asked to stop.
     pub(super) is_stopping: AtomicBool,
 }
 
@@ -38,18 +43,22 @@ pub(super) struct Following<'a> {
     pub(super) follower: &'a mut Follower,
 }
 
-/// A revision of etcd that the follower is to reach.
+/// An etcd revision that the follower must reach to count as caught up.
 struct Target {
     revision: i64,
-    /// When etcd is next asked whether it has changes that Synod lacks.
-    ask_at: Instant,
+    /// When to check next whether etcd has changes that Synod lacks.
+    check_at: Instant,
 }
 
 impl Following<'_> {
-    /// Follows until the import is to stop, and has the changes that etcd had by then.
+    /// Follows etcd's changes until the import is asked to stop. Returns once Synod has all changes
+    /// that etcd had at that moment.
     pub(super) async fn run(mut self, signals: &Signals) -> Result<()> {
-        // Watch from the last copied revision, not the next: a compaction at the next one drops its
-        // deletes. But a restored Synod has no changes at the revision from which it goes on.
+        // Watch from the last copied revision rather than the next, because a compaction at the
+        // next revision would drop that revision's deletes. However, that watch fails as
+        // "compacted" if the source is a Synod cluster that was restored at the last copied
+        // revision. If the source can still read the last copied revision, watch from the next
+        // revision instead.
         let last = self.follower.revision();
         match self.watch_from(last, signals).await {
             Err(error) if source::is_compacted(&error) && self.follower.revision() == last => {
@@ -69,9 +78,9 @@ impl Following<'_> {
 
         let mut target = Some(self.target().await?);
         let mut is_draining = false;
-        // The first `whole` of the events make up complete revisions.
+        // The first `complete_len` entries of `events` form complete revisions.
         let mut events = Vec::new();
-        let mut whole = 0;
+        let mut complete_len = 0;
         let mut tick_at = Instant::now();
         loop {
             tokio::select! {
@@ -104,13 +113,14 @@ impl Following<'_> {
                         let WatchResponse { events: more, fragment, .. } =
                             arrived?.ok_or_else(|| Status::unavailable("the watch has broken"))?;
                         events.extend(more);
-                        // A gateway may fragment a large revision. Half of it must not be copied.
+                        // A Synod gateway may split a large revision into fragments. A revision
+                        // must be applied only when all its fragments have arrived.
                         if !fragment {
-                            whole = events.len();
+                            complete_len = events.len();
                         }
-                        response = if whole < MAX_EVENTS { changes.next().now_or_never() } else { None };
+                        response = if complete_len < MAX_EVENTS { changes.next().now_or_never() } else { None };
                     }
-                    self.apply(events.drain(..std::mem::take(&mut whole)).collect()).await?;
+                    self.apply(events.drain(..std::mem::take(&mut complete_len)).collect()).await?;
                 }
             }
         }
@@ -121,6 +131,7 @@ impl Following<'_> {
         self.follower.apply(self.source, events).await
     }
 
+    /// Returns etcd's current revision as the target. Fails if etcd's revision has gone backwards.
     async fn target(&self) -> Result<Target> {
         let revision = source::header(self.source, self.keys, 0).await?.revision;
         let own = self.follower.revision();
@@ -129,28 +140,35 @@ impl Following<'_> {
             "etcd is at revision {revision}, and was at {own}: it was restored or replaced. Synod stays as it is; to copy that \
              state, import into a new cluster"
         );
-        // Of a whole store, every revision arrives.
-        let patience = if *self.keys == KeyRange::all() { PATIENCE } else { Duration::ZERO };
-        Ok(Target { revision, ask_at: Instant::now() + patience })
+
+        // A watch on the whole store receives every revision, so waiting for the target is enough.
+        // A watch on a prefix may never see the target revision.
+        let delay = if *self.keys == KeyRange::all() { RECHECK_INTERVAL } else { Duration::ZERO };
+        Ok(Target { revision, check_at: Instant::now() + delay })
     }
 
-    /// Whether the target is reached, or etcd has no change that Synod lacks. etcd's progress
-    /// notifications won't do: before 3.5.13 they can overtake events.
+    /// Whether the follower has reached the target, or etcd has no change that Synod lacks. This
+    /// doesn't use etcd's progress notifications, because before etcd 3.5.13 they can overtake
+    /// events.
     async fn has_reached(&self, target: &mut Target) -> Result<bool> {
         let own = self.follower.revision();
-        if own >= target.revision || Instant::now() < target.ask_at {
+        if own >= target.revision || Instant::now() < target.check_at {
             return Ok(own >= target.revision);
         }
+
+        // No change is missing if etcd has no key with a newer revision, and has exactly as many
+        // keys as the follower expects.
         if !self.follower.is_exact() {
             let newer =
                 RangeRequest { min_mod_revision: own + 1, limit: 1, keys_only: true, ..Default::default() };
-            let theirs = self.source.range(self.keys, newer).await?;
-            if theirs.kvs.is_empty() && theirs.count == to_i64(self.follower.key_count()) {
+            let in_etcd = self.source.range(self.keys, newer).await?;
+            if in_etcd.kvs.is_empty() && in_etcd.count == to_i64(self.follower.key_count()) {
                 return Ok(true);
             }
         }
+
         println!("following: at revision {own} of {}", target.revision);
-        target.ask_at = Instant::now() + PATIENCE;
+        target.check_at = Instant::now() + RECHECK_INTERVAL;
         Ok(false)
     }
 }

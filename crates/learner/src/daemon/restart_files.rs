@@ -1,9 +1,11 @@
-//! The files that tell a learner's next start what its state doesn't.
+//! Two small files that give a learner's next start the information that a checkpoint lacks.
 //!
-//! `members` has the cluster and its roster in force, so that the learner keeps to that cluster
-//! before its first checkpoint (S13), and finds it even if no address of its cluster file is right
-//! any more. `stopped-cleanly` has the slot at which the learner stopped with everything saved. A
-//! learner works without either file, so a failure to write one is only logged.
+//! - `members` holds the cluster's ID and its current roster. With it, the learner stays in that
+//!   cluster even before its first checkpoint (S13: only the intended cluster answers), and finds
+//!   the cluster even if all addresses in its cluster file are outdated.
+//! - `stopped-cleanly` holds the slot at which the learner stopped with everything saved.
+//!
+//! A learner works without either file, so a failure to write one is only logged.
 
 use std::fs;
 use std::io::{ErrorKind, Read};
@@ -26,24 +28,25 @@ const STOPPED_CLEANLY: &str = "stopped-cleanly";
 
 pub(crate) struct RestartFiles {
     directory: PathBuf,
-    /// The number of the newest roster that needn't be written.
+    /// The number of the newest roster that `update` has handled, even if the write failed.
     roster_number: u64,
-    /// What the file has.
-    found: Option<Members>,
+    /// The contents of the file `members`, as last read or written.
+    stored_members: Option<Members>,
 }
 
 impl RestartFiles {
     /// Reads the files into a learner that hasn't started.
     pub(crate) fn open<S: Storage>(directory: &Path, learner: &mut Learner<S>) -> RestartFiles {
-        let (mut restart, mark) = (Restart::default(), directory.join(STOPPED_CLEANLY));
-        // The mark must be gone for good before the learner applies another slot.
-        restart.was_clean = fs::read(&mark).is_ok_and(|text| {
-            remove_file(directory, STOPPED_CLEANLY).is_ok() && text == mark_text(learner).as_bytes()
+        let (mut restart, marker) = (Restart::default(), directory.join(STOPPED_CLEANLY));
+        // The marker must be durably deleted before the learner applies another slot. Otherwise a
+        // later crash could look like a clean stop.
+        restart.was_clean = fs::read(&marker).is_ok_and(|text| {
+            remove_file(directory, STOPPED_CLEANLY).is_ok() && text == marker_text(learner).as_bytes()
         });
         restart.members = fs::read(directory.join(MEMBERS)).ok().and_then(|bytes| decode(&bytes));
-        let found = restart.members.clone();
+        let stored_members = restart.members.clone();
         learner.resume(restart);
-        RestartFiles { directory: directory.into(), roster_number: 0, found }
+        RestartFiles { directory: directory.into(), roster_number: 0, stored_members }
     }
 
     /// Reports a corrupt file `members`. Call it before the first update replaces that file.
@@ -66,13 +69,14 @@ impl RestartFiles {
     #[cold]
     fn write_members(&mut self, members: Members) {
         self.roster_number = members.rosters.now.number;
-        if self.found.as_ref().is_some_and(|found| {
-            found.cluster == members.cluster && found.rosters.now.number >= self.roster_number
+        if self.stored_members.as_ref().is_some_and(|stored_members| {
+            stored_members.cluster == members.cluster
+                && stored_members.rosters.now.number >= self.roster_number
         }) {
             return;
         }
         if self.save(&members) {
-            self.found = Some(members);
+            self.stored_members = Some(members);
         }
     }
 
@@ -92,30 +96,31 @@ impl RestartFiles {
             file.read_to_end(&mut content)?;
             decode(&content).map(drop).ok_or(ErrorKind::InvalidData.into())
         };
-        self.found.is_some().then(|| ScrubTarget { name: MEMBERS.into(), verify: Box::new(verify) })
+        self.stored_members.is_some().then(|| ScrubTarget { name: MEMBERS.into(), verify: Box::new(verify) })
     }
 
-    /// Rewrites the file from memory. Returns false if the name is that of another file.
+    /// Rewrites the file `members` from memory. Returns false if `name` is another file.
     pub(crate) fn on_corrupt_file(&self, name: &str) -> bool {
         if name == MEMBERS
-            && let Some(members) = &self.found
+            && let Some(members) = &self.stored_members
         {
             self.save(members);
         }
         name == MEMBERS
     }
 
-    /// The process ends.
+    /// Writes the marker `stopped-cleanly` at shutdown, if the learner's state is fully saved.
     pub(crate) fn close<S: Storage>(&self, learner: &Learner<S>) {
         if learner.is_saved()
-            && let Err(error) = replace_file(&self.directory, STOPPED_CLEANLY, mark_text(learner).as_bytes())
+            && let Err(error) =
+                replace_file(&self.directory, STOPPED_CLEANLY, marker_text(learner).as_bytes())
         {
             warn!(%error, "can't write the file {STOPPED_CLEANLY}: the next start counts as one after a crash");
         }
     }
 }
 
-fn mark_text<S: Storage>(learner: &Learner<S>) -> String {
+fn marker_text<S: Storage>(learner: &Learner<S>) -> String {
     format!("{}\n", learner.machine().applied())
 }
 

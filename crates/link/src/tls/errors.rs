@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use rustls::{AlertDescription, CertificateError, OtherError};
 
-/// The two sides differ in their `tls`, or this side's certificate is refused. Waiting won't help.
+/// A configuration error that a retry can't fix: the two sides differ in their `tls` setting, or a
+/// certificate is refused.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Mismatch(pub(crate) String);
@@ -16,12 +17,13 @@ impl From<Mismatch> for io::Error {
     }
 }
 
-/// The error for a certificate that breaks a rule for which rustls has no name.
+/// The error for refusing a certificate when rustls has no error variant for the reason.
 pub(super) fn refusal(why: String) -> rustls::Error {
     CertificateError::Other(OtherError(Arc::new(Mismatch(why)))).into()
 }
 
-/// Converts a TLS error. One that is due to the configuration wraps a [`Mismatch`].
+/// Converts a TLS error to an I/O error. If the configuration is the cause, the result wraps a
+/// [`Mismatch`].
 pub(crate) fn to_io_error(error: &rustls::Error) -> io::Error {
     use AlertDescription::{CertificateExpired, DecryptError, UnknownCA};
     match error {
@@ -34,7 +36,7 @@ pub(crate) fn to_io_error(error: &rustls::Error) -> io::Error {
     }
 }
 
-/// Describes a TLS error from the point of view of the side that gets it.
+/// Describes a TLS error from the point of view of the process in which it occurred.
 pub(crate) fn describe(error: &rustls::Error) -> String {
     use rustls::Error as Tls;
     let description = match error {

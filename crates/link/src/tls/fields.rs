@@ -1,4 +1,5 @@
-//! The fields of a certificate that Go's `crypto/x509` judges, and webpki doesn't (RFC 5280, 4.1).
+//! Parses and checks the certificate fields that Go's `crypto/x509` checks and webpki doesn't (RFC
+//! 5280, 4.1). This lets Synod accept and reject certificates much as etcd does.
 
 use x509_cert::der::asn1::BitStringRef;
 use x509_cert::der::oid::ObjectIdentifier;
@@ -9,11 +10,12 @@ use super::der::{Parts, content, integer, items};
 use super::names::{Constraints, Names};
 use super::policies::{self, Policies};
 
-/// The number of bits that a key usage has, and the index of `keyCertSign` among them.
+/// The number of bits in the key usage extension, and the index of the `keyCertSign` bit.
 const KEY_USAGES: usize = 9;
 const KEY_CERT_SIGN: usize = 5;
 
-/// The extensions that may be critical, besides policies and name constraints.
+/// The extensions that a certificate may mark as critical. The policy extensions and name
+/// constraints are handled separately.
 const UNDERSTOOD: [ObjectIdentifier; 5] = [
     rfc5280::ID_CE_BASIC_CONSTRAINTS,
     rfc5280::ID_CE_KEY_USAGE,
@@ -22,7 +24,7 @@ const UNDERSTOOD: [ObjectIdentifier; 5] = [
     rfc5280::ID_CE_CRL_DISTRIBUTION_POINTS,
 ];
 
-/// The side of a connection on which a certificate is shown.
+/// The side of a connection that presents a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
     Client,
@@ -32,24 +34,26 @@ pub(super) enum Side {
 #[derive(Debug)]
 pub(super) struct Fields<'a> {
     pub(super) parts: Parts<'a>,
-    /// In seconds since 1970. An earlier time counts as 0.
+    /// The start of the validity period, in seconds since 1970. A time before 1970 is stored as 0.
     pub(super) not_before: u64,
     pub(super) not_after: u64,
-    /// The last one in the subject, as in Go. Absent if that is empty.
+    /// The subject's common name. If there are several, the last one counts, as in Go. `None` if
+    /// that name is missing or empty.
     pub(super) common_name: Option<String>,
     pub(super) names: Names<'a>,
     pub(super) policies: Policies<'a>,
-    /// Whether it has `CA:TRUE`.
+    /// Whether the basic constraints say `CA:TRUE`.
     pub(super) is_authority: bool,
-    /// The path length: how many intermediates may be below it.
-    max_below: Option<u64>,
-    /// If no bit is set, the key may do everything.
+    /// The path length constraint: how many intermediates may be below this certificate.
+    max_path_length: Option<u64>,
+    /// The key usage bits. If no bit is set, every usage is allowed.
     key_usage: Vec<bool>,
-    /// The object identifiers in the extended key usage. If there is none, all are allowed.
+    /// The object identifiers in the extended key usage. If there are none, every purpose is
+    /// allowed.
     pub(super) purposes: Vec<&'a [u8]>,
 }
 
-/// The number that each pair of digits stands for.
+/// Parses each pair of ASCII digits as a number. For example, `2601` becomes 26 and 1.
 fn pairs(digits: &[u8]) -> Option<Vec<u8>> {
     let number = |pair: &[u8]| match *pair {
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
@@ -58,7 +62,8 @@ fn pairs(digits: &[u8]) -> Option<Vec<u8>> {
     digits.chunks(2).map(number).collect()
 }
 
-/// Unlike our libraries, Go reads years before 1970, zone offsets, and times without seconds.
+/// Parses an ASN.1 time into seconds since 1970. Like Go, and unlike the Rust libraries, this
+/// accepts years before 1970, zone offsets, and times without seconds.
 fn seconds(time: &AnyRef<'_>) -> Option<u64> {
     let (local, zone) = time.value().split_at(time.value().iter().position(|byte| !byte.is_ascii_digit())?);
     let to_utc = match (zone[0], pairs(&zone[1..])?.as_slice()) {
@@ -80,15 +85,19 @@ fn seconds(time: &AnyRef<'_>) -> Option<u64> {
         _ => return None,
     }
     let [century, year, month, day, hour, minute, second] = numbers[..] else { return None };
+
     let in_year = |year: u16| DateTime::new(year, month, day, hour, minute, second).ok();
     match u16::from(century) * 100 + u16::from(year) {
-        // A leap year has every day.
+        // A date before 1970 becomes 0, but must still be a valid date. `DateTime` can't represent
+        // such years, so check the day in 1972, a leap year.
         0..1970 => in_year(1972).and(Some(0)),
         year => Some(in_year(year)?.unix_duration().as_secs().saturating_add_signed(to_utc)),
     }
 }
 
-/// Whether a number in this object identifier exceeds Go's 31 bits. Each byte has seven.
+/// Whether an arc (one of the dot-separated numbers) of this object identifier exceeds Go's limit
+/// of 31 bits. Each byte encodes seven bits, so the largest allowed arc has five bytes and begins
+/// with 0x87.
 fn has_large_arc(id: &[u8]) -> bool {
     id.split_inclusive(|byte| *byte < 0x80).any(|arc| (arc.len(), arc[0]) > (5, 0x87))
 }
@@ -113,7 +122,8 @@ fn common_name(subject: &AnyRef<'_>) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// Why this extension may not be critical. It is a predicate.
+/// Explains why a certificate is refused if it marks this extension as critical. `None` if the
+/// extension may be critical. The text completes a sentence that begins with "the certificate".
 fn defect_of_critical(id: &[u8], value: &[u8]) -> Option<String> {
     if id == rfc5280::ID_CE_NAME_CONSTRAINTS.as_bytes() {
         let defect = "has critical name constraints that are empty, or not only for DNS, IP, email and URI: make them non-critical";
@@ -127,13 +137,13 @@ fn defect_of_critical(id: &[u8], value: &[u8]) -> Option<String> {
 }
 
 impl<'a> Fields<'a> {
-    /// `None` if the certificate is malformed.
+    /// Parses a DER certificate. `None` if it is malformed.
     pub(super) fn of(certificate: &'a [u8]) -> Option<Fields<'a>> {
         let parts = Parts::of(certificate)?;
         let [not_before, not_after] = items(&parts.validity)?[..] else { return None };
 
         let count = |length: &AnyRef<'_>| u64::try_from(integer(length, Tag::Integer)?).ok();
-        let (is_authority, max_below) = match parts.list(rfc5280::ID_CE_BASIC_CONSTRAINTS)?[..] {
+        let (is_authority, max_path_length) = match parts.list(rfc5280::ID_CE_BASIC_CONSTRAINTS)?[..] {
             [] => (false, None),
             [length] if length.tag() == Tag::Integer => (false, Some(count(&length)?)),
             [flag] => (flag.decode_as::<bool>().ok()?, None),
@@ -153,7 +163,7 @@ impl<'a> Fields<'a> {
             names: Names::of(&parts)?,
             policies: Policies::of(&parts)?,
             is_authority,
-            max_below,
+            max_path_length,
             key_usage,
             purposes: purposes
                 .iter()
@@ -163,7 +173,8 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Why no chain for this side may have this certificate, at whatever time. It is a predicate.
+    /// Explains why this certificate can't be part of a chain that `side` presents. The validity
+    /// period isn't checked. The text completes a sentence that begins with "the certificate".
     pub(super) fn defect(&self, side: Side) -> Option<String> {
         let (purpose, name) = match side {
             Side::Client => (rfc5280::ID_KP_CLIENT_AUTH, "clientAuth"),
@@ -187,13 +198,15 @@ impl<'a> Fields<'a> {
         critical.find_map(|(id, extension)| defect_of_critical(id, extension.value))
     }
 
-    /// Why it may not sign, with this many intermediates below it. It is a predicate.
+    /// Explains why this certificate may not act as a CA in a chain. `below` is the number of
+    /// intermediates between it and the leaf. The text completes a sentence whose subject is the
+    /// certificate.
     pub(super) fn defect_as_signer(&self, below: usize) -> Option<&'static str> {
         if self.parts.version == 3 && !self.is_authority {
             Some("lacks CA:TRUE in its basic constraints")
         } else if self.key_usage.contains(&true) && self.key_usage.get(KEY_CERT_SIGN) != Some(&true) {
             Some("lacks keyCertSign in its key usage")
-        } else if self.max_below.is_some_and(|max| below as u64 > max) {
+        } else if self.max_path_length.is_some_and(|max| below as u64 > max) {
             Some("allows fewer intermediates (pathlen)")
         } else {
             None

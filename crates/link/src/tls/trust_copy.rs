@@ -1,5 +1,8 @@
-//! A copy of the peer CAs that a member has in effect. While the member defers a new trust file,
-//! the `synod` command on its host needs the old CAs to connect to it.
+//! Saves a copy of the CAs that a member currently trusts for its peers.
+//!
+//! These may differ from the CAs in the member's trust file: the member keeps its old CAs while a
+//! new trust file would reject its own certificate (see `reload`). The `synod` command on that host
+//! then needs the old CAs to connect to the member, and reads them from this copy.
 
 use std::path::Path;
 use std::{fs, io};
@@ -11,7 +14,7 @@ use super::crypto;
 use super::der::items;
 use super::trust::Trust;
 
-/// The certificates in DER, one after the other.
+/// The name of the copy, which holds the concatenated DER certificates.
 const FILE: &str = "trusted-cas.der";
 
 pub(super) fn read(directory: &Path) -> Option<Trust> {
@@ -20,7 +23,8 @@ pub(super) fn read(directory: &Path) -> Option<Trust> {
     Trust::new(all.iter().flat_map(Encode::to_der).map(CertificateDer::from), &*crypto::provider().ok()?)
 }
 
-/// It isn't synced, because each start writes it again.
+/// Writes the copy, unless it is up to date. The file isn't synced, because each start writes it
+/// again.
 pub(super) fn write(directory: &Path, trust: &Trust) -> io::Result<()> {
     let path = directory.join(FILE);
     let bytes = Vec::from_iter(trust.certificates().iter().flat_map(|one| one.iter().copied()));
@@ -28,6 +32,7 @@ pub(super) fn write(directory: &Path, trust: &Trust) -> io::Result<()> {
         return Ok(());
     }
 
-    // It is overwritten in place, so that a full disk can't leave a removed CA in it.
+    // Overwrite the file in place, instead of renaming a new file over it. On a full disk, a new
+    // file could fail to be written, and the old copy would keep listing a CA that was removed.
     fs::write(path, bytes)
 }

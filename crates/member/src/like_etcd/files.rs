@@ -1,4 +1,5 @@
-//! Changes of files that are atomic and durable, and private to this user.
+//! Atomic and durable file operations for a member's data directory. New files and directories are
+//! accessible only to their owner.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -12,38 +13,40 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
-/// Makes a directory and its parents, unless they exist.
+/// Creates a directory and its parents, unless they exist.
 pub(super) fn make_directory(path: &Path) -> Result<()> {
     if path.is_dir() {
         return Ok(());
     }
     path.parent().map_or(Ok(()), make_directory)?;
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path).and_then(|()| sync_parent(path));
-    done(made).with_context(|| format!("cannot make the directory {}", path.display()))
+    crash_point(made).with_context(|| format!("cannot make the directory {}", path.display()))
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
     let renamed = fs::rename(from, to).and_then(|()| sync_parent(to));
-    done(renamed).with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))
+    crash_point(renamed).with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))
 }
 
-/// Replaces a file, unless it has this text already. So a start needs no free space.
+/// Replaces a file with `text`. An unchanged file isn't rewritten, so a restart needs no free
+/// space.
 pub(super) fn write_private(path: &Path, text: &str) -> Result<()> {
     if fs::read_to_string(path).is_ok_and(|current| current == text) {
         return Ok(());
     }
     path.parent().map_or(Ok(()), make_directory)?;
-    done(replace(path, text.as_bytes(), Readers::Owner))
+    crash_point(replace(path, text.as_bytes(), Readers::Owner))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]
 thread_local! {
-    /// Is called wherever a crash would leave another state behind.
+    /// A test hook that is called after each operation, where a crash would leave a different state
+    /// on disk.
     pub(crate) static AFTER_EACH: std::cell::Cell<fn()> = const { std::cell::Cell::new(|| ()) };
 }
 
-fn done(result: io::Result<()>) -> io::Result<()> {
+fn crash_point(result: io::Result<()>) -> io::Result<()> {
     #[cfg(test)]
     AFTER_EACH.get()();
     result

@@ -1,13 +1,16 @@
-//! Members that don't run where the list says.
+//! Handles members that don't run at their URL in the member list, for example after a mistyped
+//! `etcdctl member update`.
 //!
-//! Such a voter votes only for peers that know where it is, so it isn't healthy. But the quorum
-//! that corrects the list may need its vote. So it tells the others the URL of its own flags. They
-//! dial it there only while it is silent at its listed URL, and only if it shows the key that they
-//! have confirmed at a listed one. Its roles then pass the same checks as anywhere (S12).
+//! Such a voter can vote only for peers that know its actual URL, so it reports itself as
+//! unhealthy. But the quorum that corrects the list may need its vote. It therefore sends the URL
+//! in its own flags to the other voters. They connect to that URL only while the member doesn't
+//! answer at its listed URL, and only if they find the key there that they confirmed earlier at a
+//! listed URL. The member's roles then pass the usual checks against disks that have lost votes
+//! (S12).
 //!
 //! A copy of a stopped member's directory passes these checks too, and its first vote makes the
-//! real directory unusable. So the others accept a new URL only after they have lacked a quorum
-//! for a while.
+//! real directory unusable. The other voters therefore accept a new URL only after they have lacked
+//! a quorum for a while.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,20 +28,23 @@ use crate::member_list::{Entry, reach_moved};
 use crate::syntax::address;
 use crate::wait::{Wait, Waiting};
 
-/// How long the name server may take.
+/// The timeout of a DNS lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the own acceptor may take to show that it isn't syncing.
-const PROMPT: Duration = Duration::from_millis(250);
+/// How long this member's acceptor may take to reply before it is assumed to be blocked in a sync.
+const ACCEPTOR_BUSY_AFTER: Duration = Duration::from_millis(250);
 /// For how many election timeouts a quorum must be missing before an unlisted URL is accepted.
 const OUTAGE_TIMEOUTS: u32 = 3;
-/// The minimum of that time, so that the restart of another member isn't taken for an outage.
+/// The minimum time without a quorum, so that another member's restart isn't mistaken for an
+/// outage.
 const MIN_OUTAGE: Duration = Duration::from_secs(5);
 
-/// Checks each URL that the list gives this member. `advertised` are those of its flags.
+/// Checks that this member answers at its listed URL, and checks again whenever that URL changes.
+/// While it doesn't answer, reports it as unhealthy, and notifies the other voters of any different
+/// URL in its flags. `advertised` are the peer URLs in the flags.
 pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Infallible {
     let MemberRoles { registry, gate, .. } = roles;
     let acceptor = AcceptorId(roles.home.record.number).into();
-    let notice = |why: Option<&str>| {
+    let set_trouble = |why: Option<&str>| {
         roles.own().probes.set_noticed(acceptor, why.map(|why| TroubleKind::Unreliable.because(why)))
     };
     let mut changes = registry.subscribe();
@@ -46,7 +52,7 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
     let mut waiting = None;
 
     loop {
-        // A sole voter is wherever its flags say.
+        // A sole voter needs no check, because it always uses the URLs in its flags.
         let unconfirmed = registry.own().filter(|own| {
             own.separate.is_none()
                 && own.peer_urls[0] != confirmed
@@ -56,7 +62,7 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
         if let Some(own) = unconfirmed {
             let listed = &own.peer_urls[0];
             let waiting = waiting.get_or_insert_with(|| {
-                notice(Some(&format!("it hasn't answered at its listed URL {listed} yet")));
+                set_trouble(Some(&format!("it hasn't answered at its listed URL {listed} yet")));
                 Waiting::begin()
             });
 
@@ -66,10 +72,10 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
                 continue;
             }
 
-            // The acceptor answers at that URL. It may only be waiting for its disk, or have
-            // stopped until that disk is replaced.
+            // It is the acceptor that answers at the peer URL. Its silence doesn't prove the URL
+            // wrong if it is waiting for its disk, or has stopped until that disk is replaced.
             if unlisted.is_empty() {
-                match timeout(PROMPT, roles.own().probes.report_of(acceptor)).await {
+                match timeout(ACCEPTOR_BUSY_AFTER, roles.own().probes.report_of(acceptor)).await {
                     Ok(Some(_)) => {}
                     Ok(None) => {
                         sleep(POLL_INTERVAL).await;
@@ -80,7 +86,7 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
             }
 
             let why = why_absent(&own, unlisted).await;
-            notice(Some(&why));
+            set_trouble(Some(&why));
             waiting.note(&Wait::Unhealthy(why));
             registry.set_unlisted_urls(unlisted);
             if let Some(url) = unlisted.first() {
@@ -88,15 +94,16 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
             }
         } else if waiting.take().is_some() {
             registry.set_unlisted_urls(&[]);
-            notice(None);
+            set_trouble(None);
         }
 
-        // Either way it is time for another look.
+        // Check again when the list changes, or after the poll interval.
         let _ = timeout(synod_link::host::coalesced(POLL_INTERVAL), changes.changed()).await;
     }
 }
 
-/// `unlisted` are the URLs of its flags, if they aren't the list's.
+/// Explains why the member `own` doesn't answer at its listed URL, with advice. `unlisted` are the
+/// URLs in its flags if they differ from the listed URL, and empty otherwise.
 async fn why_absent(own: &Entry, unlisted: &[String]) -> String {
     let listed = &own.peer_urls[0];
     let why = match lookup_failure(address(listed), LOOKUP_TIMEOUT).await {
@@ -116,7 +123,7 @@ async fn why_absent(own: &Entry, unlisted: &[String]) -> String {
     format!("{why}; if the list is wrong, {}", update.worded(Deployment::LikeEtcd))
 }
 
-/// Lets this member reach those that have told it of their moves.
+/// Lets this member's roles reach the members that have reported a move.
 pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
     let mut before: BTreeMap<u16, String> = BTreeMap::new();
     loop {
@@ -137,18 +144,18 @@ pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
             roles.admit_moved(moved.clone());
         }
 
-        // This is repeated, since a role that restarts forgets it.
+        // The addresses are sent in every round, because a role that restarts forgets them.
         let list = roles.registry.list();
         let members = moved.iter().filter_map(|(number, url)| Some((list.by_number(*number)?.id, url)));
-        let told = Vec::from_iter(
+        let notifications = Vec::from_iter(
             members.map(|(id, url)| reach_moved(&roles.registry, id, std::slice::from_ref(url))),
         );
-        join_all(told).await;
+        join_all(notifications).await;
         before = moved;
     }
 }
 
-/// Waits for a quorum for several election timeouts. Returns whether none has answered.
+/// Waits for a quorum for several election timeouts. Returns true if none has answered.
 async fn stays_without_quorum(roles: &MemberRoles) -> bool {
     let election_timeout = Duration::from_millis(roles.cluster.tuning.election_timeout_ms);
     let limit = (OUTAGE_TIMEOUTS * election_timeout).max(MIN_OUTAGE);

@@ -1,4 +1,5 @@
-//! Describes one process's state: a short label for its lane, and a longer explanation.
+//! Describes the state of one process for the dashboard: a short label for the process's lane (its
+//! row), and a longer explanation.
 
 use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::message::{
@@ -42,19 +43,21 @@ pub(super) fn of(samples: &Samples, node: NodeId, process: &ProcessSamples) -> D
         Some(Err(error)) => return silent(node, error),
         Some(Ok(Sample { status, namesake, .. })) => (status, namesake),
     };
-    let mut words = match status {
+
+    let mut description = match status {
         Status::Proposer(status) => proposer(samples, process, status),
         Status::Acceptor(status) => acceptor(samples, node, process, status),
         Status::Learner(status) => learner(samples, process, status),
     };
+
     if let Some(address) = namesake {
-        words.short = format!("there are two: the other is at {address}");
-        words
+        description.short = format!("there are two: the other is at {address}");
+        description
             .why
             .insert(0, format!("Another process at {address} says that it is {node} too: stop one of them."));
-        words.notable = true;
+        description.notable = true;
     }
-    words
+    description
 }
 
 fn silent(node: NodeId, PollError { why, mismatch }: &PollError) -> Description {
@@ -88,13 +91,13 @@ fn proposer(samples: &Samples, process: &ProcessSamples, status: &ProposerStatus
                 ),
                 format!("Everything up to slot {} is chosen. {in_flight}", format_thousands(status.chosen.0)),
             ];
-            let mut words = Description::new("leads", why).timed();
-            words.why.extend(process.latencies().and_then(|latencies| {
+            let mut description = Description::new("leads", why).timed();
+            description.why.extend(process.latencies().and_then(|latencies| {
                 let (p50, p99) = (latencies.quantile_us(0.5)?, latencies.quantile_us(0.99)?);
                 let (p50, p99) = (format_milliseconds(p50), format_milliseconds(p99));
                 Some(format!("Time until the latest slots were chosen: p50 {p50}, p99 {p99}."))
             }));
-            words
+            description
         }
         PhaseName::Preparing => {
             let why =
@@ -134,9 +137,11 @@ fn acceptor(
         )
         .notable()
     };
+
     match &status.formation {
         Formation::Open { .. } => {}
-        // With an open cluster around it, an empty disk is a lost one.
+        // An empty acceptor awaits formation only while no slot is chosen. Later, an empty disk
+        // means that the acceptor has lost its data.
         Formation::Empty if samples.chosen() == Slot::ZERO => {
             return waits("admin form".into(), "Its disk is empty: it votes once the cluster is formed.");
         }
@@ -154,42 +159,43 @@ fn acceptor(
             return waits(format!("admin change --replace {node}"), why);
         }
     }
+
     let promised = match status.promised.is_none() {
         true => "It has promised nothing yet.".to_string(),
         false => format!("It has promised {}: it refuses every lower ballot.", status.promised),
     };
-    let mut words = describe_lag(samples, process, status.held, "It has every chosen slot up to");
-    words.why.insert(0, promised);
+    let mut description = describe_lag(samples, process, status.held, "It has every chosen slot up to");
+    description.why.insert(0, promised);
     if status.full {
-        words.short = "its disk is full".into();
-        words.why.push("It votes on nothing new. Free some space: it goes on by itself.".into());
-        words.notable = true;
+        description.short = "its disk is full".into();
+        description.why.push("It votes on nothing new. Free some space: it goes on by itself.".into());
+        description.notable = true;
     }
-    words
+    description
 }
 
 fn learner(samples: &Samples, process: &ProcessSamples, status: &LearnerStatus) -> Description {
-    let mut words = describe_lag(samples, process, status.applied, "It has applied every slot up to");
-    words.why.push(format!("It holds {}.", counted(status.keys, "key")));
+    let mut description = describe_lag(samples, process, status.applied, "It has applied every slot up to");
+    description.why.push(format!("It holds {}.", counted(status.keys, "key")));
     if status.full {
-        words.short = "no room for checkpoints".into();
-        words.why.push("Free some space on its disk: until then acceptors keep more.".into());
-        words.notable = true;
+        description.short = "no room for checkpoints".into();
+        description.why.push("Free some space on its disk: until then acceptors keep more.".into());
+        description.notable = true;
     }
     if let Some(transfer) = &status.transfer {
-        words = Description { short: describe_snapshot_transfer(transfer), ..words }.notable();
-        words
+        description = Description { short: describe_snapshot_transfer(transfer), ..description }.notable();
+        description
             .why
             .push("Acceptors no longer keep what it lacks, so it takes the state of another learner.".into());
     }
     if status.in_doubt {
-        words.short = "in doubt: answers nobody".into();
-        words
+        description.short = "in doubt: answers nobody".into();
+        description
             .why
             .push("Its state differs from another learner's, and nobody knows yet whose is right.".into());
-        words.notable = true;
+        description.notable = true;
     }
-    words
+    description
 }
 
 /// Describes how far an acceptor or learner lags behind the chosen prefix.
@@ -211,7 +217,7 @@ fn describe_snapshot_transfer(SnapshotProgress { from, slot: _, bytes }: &Snapsh
     }
 }
 
-/// `1 slot`, `12,031 slots`.
+/// Formats a number with its noun: `1 slot`, `12,031 slots`.
 pub(super) fn counted(number: u64, what: &str) -> String {
     format!("{} {what}{}", format_thousands(number), if number == 1 { "" } else { "s" })
 }

@@ -14,9 +14,9 @@ const MAX_PROBLEMS: usize = 3;
 #[derive(Clone, Copy)]
 struct Margin {
     unit: &'static str,
-    /// How many more may fail.
+    /// How many more failures are tolerated.
     more: usize,
-    /// How many could if all were well.
+    /// How many failures would be tolerated if all members were healthy.
     best: usize,
 }
 
@@ -29,12 +29,12 @@ pub(super) fn verdict(samples: &Samples, now: u64) -> Verdict {
 
     let assessment = Assessment::of(&facts);
     match assessment.outage() {
-        Some(outage) => broken(samples, &assessment, outage, now),
-        None => working(samples, &assessment),
+        Some(outage) => outage_verdict(samples, &assessment, outage, now),
+        None => working_verdict(samples, &assessment),
     }
 }
 
-fn broken(samples: &Samples, assessment: &Assessment, outage: &Problem, now: u64) -> Verdict {
+fn outage_verdict(samples: &Samples, assessment: &Assessment, outage: &Problem, now: u64) -> Verdict {
     let sentence = match outage.kind {
         ProblemKind::Mismatch => "This cluster file doesn't match what runs.",
         ProblemKind::NoAnswer => "Nobody answers.",
@@ -69,7 +69,7 @@ fn as_sentence(text: &str) -> String {
     letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).chain(['.']).collect()
 }
 
-fn working(samples: &Samples, assessment: &Assessment) -> Verdict {
+fn working_verdict(samples: &Samples, assessment: &Assessment) -> Verdict {
     let cluster = &samples.cluster;
     let spare = assessment.spare;
     let roles = [
@@ -107,7 +107,8 @@ fn working(samples: &Samples, assessment: &Assessment) -> Verdict {
     Verdict { mood: if is_good { Severity::Good } else { Severity::Fair }, sentence, reason }
 }
 
-/// Adds what only a time series shows: how long catching up will take.
+/// The problem's text. For a lagging process, adds the estimated time to catch up, which only a
+/// time series can provide.
 fn describe(samples: &Samples, problem: &Problem) -> String {
     let process = samples.processes.iter().find(|(node, _)| problem.nodes.contains(&node.to_string()));
     match (problem.kind, process.and_then(|(_, process)| process.catch_up_eta_ms())) {

@@ -1,7 +1,10 @@
-//! Finds the acceptors whose disks don't count, and the signs of a rollback (M1, S12).
+//! Finds the acceptors whose votes don't count because their disks were replaced or rolled back,
+//! and other signs of a rollback (M1: a member is identified by its disk. S12: a disk that has lost
+//! votes isn't counted).
 //!
-//! Replies arrive at different moments, so a process that seems to be behind is asked again. Only
-//! if it is behind what others had reported *before* is that a sign.
+//! Replies arrive at different moments, so a process that seems to be behind is queried again.
+//! There is a sign of a rollback only if the second reply is still behind what the others had
+//! reported *before*.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +18,19 @@ use crate::scoped_cluster::ScopedCluster;
 /// Each process with its status.
 type Answers = [(NodeId, Result<Status, String>)];
 
-/// What the acceptors' disks show.
+/// The results of examining the acceptors' disks.
 #[derive(Clone, Debug)]
 pub(super) struct Disks {
-    /// What is wrong with each process, by its name.
+    /// A description of the problem of each affected process, by the name of the process.
     pub(super) signs: BTreeMap<String, String>,
-    /// The newest rosters that any has recorded.
+    /// The newest rosters that any acceptor has recorded.
     pub(super) rosters: Rosters,
-    /// The disks that answer, those of a next roster too.
+    /// The acceptors that answer, with their disks. This includes the acceptors of a next roster.
     pub(super) voters: Vec<Voter>,
 }
 
-/// Changes the answers of acceptors that don't count, so that they aren't counted.
+/// Examines the acceptors' disks. In `answers`, marks each acceptor whose vote doesn't count as
+/// empty, so that later steps don't count it.
 pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> Disks {
     let mut signs = ahead_of_leader(cluster, answers).await;
     let clusters = answers.iter().filter_map(|(node, answer)| match (node, answer) {
@@ -34,17 +38,19 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
         _ => None,
     });
     let clusters: BTreeMap<_, _> = clusters.collect();
-    let heads = heads(cluster, clusters.keys().copied().collect()).await;
-    let mut voters: Vec<Voter> = heads.iter().map(|(id, head)| (*id, head.disk.id)).collect();
+    let acceptor_states = acceptor_states(cluster, clusters.keys().copied().collect()).await;
+    let mut voters: Vec<Voter> = acceptor_states.iter().map(|(id, state)| (*id, state.disk.id)).collect();
 
     for (node, answer) in answers {
         let (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) = (*node, answer) else { continue };
-        let Some(own) = heads.get(&id) else { continue };
+        let Some(own) = acceptor_states.get(&id) else { continue };
+
         let mut rosters = Rosters::default();
         let mut known = DiskPositions::default();
-        for (_, head) in heads.iter().filter(|(other, _)| clusters.get(other) == clusters.get(&id)) {
-            rosters.merge(&head.rosters);
-            known.merge(&head.positions);
+        for (_, state) in acceptor_states.iter().filter(|(other, _)| clusters.get(other) == clusters.get(&id))
+        {
+            rosters.merge(&state.rosters);
+            known.merge(&state.positions);
         }
 
         let sign = if rosters.now.disks.get(&id).is_some_and(|member| *member != own.disk.id) {
@@ -53,7 +59,7 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
                 Deployment::of(&cluster.name).replacement(id)
             )
         } else if known.rolled_back_from(own.disk).is_some()
-            && let Some(again) = self::heads(cluster, vec![id]).await.remove(&id)
+            && let Some(again) = self::acceptor_states(cluster, vec![id]).await.remove(&id)
             && let Some(reached) = known.rolled_back_from(again.disk)
         {
             voters.retain(|(voter, _)| *voter != id);
@@ -68,18 +74,20 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
     }
 
     let mut rosters = Rosters::default();
-    for head in heads.values() {
-        rosters.merge(&head.rosters);
+    for state in acceptor_states.values() {
+        rosters.merge(&state.rosters);
     }
-    // A vote is outdated if a process that is no acceptor knows its result.
+
+    // If discovery has found a newer roster than the acceptors report, their vote on a next roster
+    // is outdated.
     if rosters.now.number < cluster.members {
         rosters.heir = None;
     }
-    voters.extend(newcomers(cluster, &rosters, &heads).await);
+    voters.extend(newcomers(cluster, &rosters, &acceptor_states).await);
     Disks { signs, rosters, voters }
 }
 
-/// The disks of the acceptors that only the next roster has, as far as they answer.
+/// The disks of the answering acceptors that are only in the next roster.
 async fn newcomers(
     cluster: &ScopedCluster,
     rosters: &Rosters,
@@ -87,18 +95,19 @@ async fn newcomers(
 ) -> Vec<Voter> {
     let is_new = |id: &AcceptorId| !rosters.now.contains(*id) && !asked.contains_key(id);
     let ids = rosters.acceptors().into_iter().filter(is_new).collect();
-    let heads = heads(&cluster.with_rosters(rosters, None), ids).await;
-    heads.into_iter().map(|(id, head)| (id, head.disk.id)).collect()
+    let acceptor_states = acceptor_states(&cluster.with_rosters(rosters, None), ids).await;
+    acceptor_states.into_iter().map(|(id, state)| (id, state.disk.id)).collect()
 }
 
-/// The state of these acceptors, without their votes.
-async fn heads(cluster: &ScopedCluster, ids: Vec<AcceptorId>) -> BTreeMap<AcceptorId, Promise> {
+/// Requests the state of these acceptors, without their votes.
+async fn acceptor_states(cluster: &ScopedCluster, ids: Vec<AcceptorId>) -> BTreeMap<AcceptorId, Promise> {
     let poller = cluster.poller(ids, STATUS_TIMEOUT);
     let replies = poller.once(|mut acceptor| async move { acceptor.votes(Slot(u64::MAX)).await }).await;
     replies.into_iter().filter_map(|(id, reply)| Some((id, reply.ok()??))).collect()
 }
 
-/// The processes that have chosen slots which the leader lacks. Its quorum has forgotten them.
+/// Finds the processes that hold a later slot than the leader has chosen. That shows that the
+/// acceptors of the leader's quorum have lost slots in a rollback.
 async fn ahead_of_leader(cluster: &ScopedCluster, answers: &Answers) -> BTreeMap<String, String> {
     let leaders = answers.iter().filter_map(|(_, answer)| leading(answer.as_ref().ok()?));
     let Some(leader) = leaders.max_by_key(|leader| leader.ballot) else { return BTreeMap::new() };
@@ -116,6 +125,7 @@ fn leading(status: &Status) -> Option<&ProposerStatus> {
     }
 }
 
+/// Describes each process that has a later slot than `leader` can have chosen.
 fn signs_against(leader: &ProposerStatus, answers: &Answers) -> BTreeMap<String, String> {
     let statuses = || answers.iter().filter_map(|(node, answer)| Some((node, answer.as_ref().ok()?)));
     let is_newer = |status: &Status| match status {

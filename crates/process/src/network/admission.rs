@@ -1,10 +1,18 @@
-//! Admission of inbound connections: which callers are accepted, and what the others are sent.
+//! Decides which inbound connections are accepted, and what the refused ones are sent. In this
+//! file, a *caller* is the process that dialed, and its *hello* is the first frame, in which it
+//! claims an ID. There are two kinds of caller:
 //!
-//! A member is admitted once its id is authenticated, by its certificate or by a callback
-//! (`callback.rs`). Its new connection replaces its older one. *Guests*, which are clients and
-//! unlisted observers, may only make requests. Each guest id can have one connection at a time, so
-//! that nobody can end another guest's connection by claiming its id. A refused caller is sent the
-//! reason, but no more than anybody can ask for: the log here has the rest. Upholds S12.
+//! - A *listed* caller is a member, or an observer that the cluster file names. It is admitted once
+//!   its ID is authenticated. With TLS, its certificate does that. Without TLS, this process makes
+//!   a *callback*: it dials the member's known address, and asks whether the connection is really
+//!   that member's (`callback.rs`). A listed caller's new connection replaces its older one.
+//! - A *guest* is a client or any other observer, and may only make requests. A guest is refused if
+//!   its ID is already connected. Otherwise a caller could close a guest's connection by claiming
+//!   that guest's ID.
+//!
+//! A refused caller is sent the reason, which contains only information that is public anyway. The
+//! details go to this process's log. A caller whose hello names another cluster is refused (rule
+//! S12: each process knows which cluster it belongs to).
 
 use std::time::Duration;
 
@@ -23,7 +31,7 @@ use super::{Network, Notification};
 use crate::host::{ConnectionId, HostCommand};
 
 impl Network {
-    /// An inbound connection has sent its greeting.
+    /// Handles the first frame of an inbound connection.
     pub(crate) fn on_inbound(
         &mut self,
         now: Duration,
@@ -53,12 +61,14 @@ impl Network {
     }
 
     fn on_hello(&mut self, now: Duration, caller: Caller) {
-        // This process was looking for a duplicate, and has reached itself.
+        // A process sometimes dials its own ID, to find out whether a duplicate of it is running
+        // (`send_self_check`). If this hello is from such a check, it has only come back to its
+        // sender.
         if caller.hello.from == self.node && self.handshakes.has_dialed(caller.hello.call, self.node) {
             return self.close(caller.connection);
         }
 
-        self.warn_if_disk_is_missed(now, &caller.hello);
+        self.warn_if_disk_is_lost(now, &caller.hello);
         match self.check_admission(&caller.hello) {
             Ok(()) if self.is_listed(caller.hello.from) && !self.has_certificates() => {
                 self.await_callback(now, caller)
@@ -68,9 +78,10 @@ impl Network {
         }
     }
 
-    /// A cluster dials an acceptor only after a formation or a reconfiguration has prepared its
-    /// disk. So one that is dialed while it is empty has lost that disk.
-    fn warn_if_disk_is_missed(&mut self, now: Duration, hello: &Hello) {
+    /// Warns if this acceptor's disk is empty although a proposer of a running cluster dials it. A
+    /// cluster dials an acceptor only after a formation or a reconfiguration has prepared the
+    /// acceptor's disk. So the acceptor must have lost that disk.
+    fn warn_if_disk_is_lost(&mut self, now: Duration, hello: &Hello) {
         if let (NodeId::Acceptor(id), NodeId::Proposer(caller)) = (self.node, hello.from)
             && hello.to == self.node
             && hello.standing.cluster.is_some()
@@ -86,27 +97,31 @@ impl Network {
         matches!(self.file.protection, Protection::Tls(_))
     }
 
-    /// Whether this caller may connect, provided that its id is authentic.
+    /// Checks whether this caller may connect, assuming that its ID is authentic.
     fn check_admission(&self, hello: &Hello) -> Result<(), HandshakeRefusal> {
         let refused_by = self.node;
         let from = hello.from;
         handshake::check(&self.hello(from), hello)?;
+
         let dials = self.cluster().dials(from, self.node);
         let is_served = match from {
             NodeId::Learner(_) => dials,
-            // A certificate for a proposer is only issued to one that is to be a member.
+            // With TLS, the caller needn't be listed yet. Its certificate is proof enough, because
+            // a proposer's certificate is issued only to a process that is meant to be a member.
             NodeId::Acceptor(_) | NodeId::Proposer(_) => {
                 dials && (self.is_listed(from) || self.has_certificates())
             }
             NodeId::Client(_) => true,
         };
         let needs_cluster = !matches!(self.node, NodeId::Acceptor(_)) && !matches!(from, NodeId::Client(_));
+
         if !is_served {
             Err(HandshakeRefusal::NotServed { refused_by, from })
         } else if needs_cluster && (self.adoption.adopted().is_none() || self.is_yielding) {
             Err(HandshakeRefusal::NotReady { refused_by })
         } else if self.is_listed(from) {
-            // The connection limit doesn't apply to members: they are few, and needed.
+            // The connection limit doesn't apply to members, because they are few and the cluster
+            // needs them.
             Ok(())
         } else if self.peers.guests() as u64 >= self.file.tuning.connections {
             Err(HandshakeRefusal::Full { refused_by })
@@ -117,7 +132,7 @@ impl Network {
         }
     }
 
-    /// Lets a caller wait until the member that it claims to be was called back.
+    /// Holds back a caller that claims to be a member, until that member has answered a callback.
     fn await_callback(&mut self, now: Duration, caller: Caller) {
         let addresses = self.membership.addresses(&self.file, caller.hello.from);
         let wake_at = self.callbacks.enqueue(now, caller, addresses, now + self.hello_timeout());
@@ -132,7 +147,7 @@ impl Network {
         self.close(connection);
     }
 
-    /// Closes the callers that have timed out, and sends the callbacks that are due.
+    /// Closes the connections of callers that have timed out, and sends the callbacks that are due.
     pub(super) fn send_callbacks(&mut self, now: Duration) {
         while let Some(expired) = self.callbacks.pop_expired(now) {
             self.evict(now, expired);
@@ -179,8 +194,9 @@ impl Network {
         self.wake_by(next_at);
     }
 
-    /// Answers a peer's callback with the attempts that this process made. Any other attempt is
-    /// logged: two processes may be running with one id.
+    /// Answers a callback. The peer sends some dial attempts that it has received under this
+    /// process's ID, and this returns the numbers of those that this process really made. Any other
+    /// attempt is logged, because it suggests that a second process runs with the same ID.
     fn confirm_dials(&mut self, now: Duration, request: &CallbackRequest) -> Vec<u64> {
         let node = self.node;
         if request.to != node {
@@ -189,7 +205,8 @@ impl Network {
 
         let is_own = |attempt: &&DialAttempt| self.handshakes.has_dialed(attempt.number, request.from);
         let (own, others): (Vec<&DialAttempt>, Vec<_>) = request.calls.iter().partition(is_own);
-        // Shortly after the start, the attempt may be of an earlier incarnation of this process.
+        // Don't warn shortly after startup, because the attempt may come from this process's
+        // previous run.
         if let Some(other) = others.first()
             && now > self.started_at + self.hello_timeout()
         {
@@ -227,7 +244,8 @@ impl Network {
     fn refuse(&mut self, now: Duration, caller: &Caller, why: HandshakeRefusal) {
         let Caller { connection, address, hello, .. } = caller;
         if why.is_routine() {
-            // The caller warns if this lasts.
+            // Log this only at debug level. If the refusals continue, the caller logs a warning
+            // itself.
             self.complaints.refused.record_quietly();
             debug!(caller = %hello.from, %address, %why, "doesn't serve a caller yet");
         } else if let Some(total) = self.complaints.refused.record(now) {
@@ -246,8 +264,9 @@ impl Network {
         );
         let is_foreign = matches!(why, HandshakeRefusal::OtherCluster { .. });
         if is_foreign || (is_unknown && self.is_newer_roster(None, hello.known.0)) {
-            // The caller may have joined or moved in a reconfiguration that this process missed, or
-            // its cluster may have been recovered from this one.
+            // This process's roster may be outdated, so ask all known addresses for theirs. The
+            // caller may have joined or moved in a reconfiguration that this process missed. Or the
+            // caller's cluster may be a successor of this one.
             self.look_around(now);
         }
 
@@ -256,7 +275,7 @@ impl Network {
     }
 }
 
-/// The fields of a hello that must be equal on both sides.
+/// Formats the fields of a hello that must be equal on both sides, for the log.
 fn describe(hello: &Hello) -> String {
     let cluster = hello.standing.cluster.map_or_else(|| "none yet".into(), |cluster| cluster.to_string());
     format!("limits {:016x}, cluster {cluster}", hello.limits)

@@ -1,19 +1,35 @@
-//! Cluster adoption and rollback detection: which cluster a proposer or learner belongs to, and
-//! which acceptors' disks it may trust (S12).
+//! Determines which cluster a proposer or learner belongs to, and which acceptors' disks it may
+//! trust. This upholds rule S12: each process knows its cluster, and a disk that has lost votes
+//! isn't counted. The evidence comes from each acceptor's *hello*, its first frame on a connection,
+//! which names its cluster, its disk and its disk position.
 //!
-//! Proposers and learners *adopt* the cluster that they mean (`neighbours.rs`) at each start, once
-//! a Phase-1 quorum of acceptors, by its own newest roster, claims to be a part of it. Until
-//! then they take part in nothing. It is a Phase-1 quorum because they need one for anything they
-//! do, and because two formations of the same acceptors can't both have a majority. One that
-//! knows its cluster already also takes an acceptor's word that it hears a leader, which has such a
-//! quorum. So it serves through a relay after a restart, as it did before.
+//! # Adoption
 //!
-//! A client that connects before that is *early*: its hello names no cluster. If it has outlived a
-//! restore, it holds a session of the former cluster, whose id may be somebody else's in this one.
-//! So it has to connect again before it uses a session here.
+//! After each start, a proposer or learner takes part in nothing until it has *adopted* a cluster.
+//! `neighbours.rs` says which cluster it intends to join. The process adopts that cluster once a
+//! Phase-1 quorum of the cluster's newest roster claims to belong to it. The process needs such a
+//! quorum for anything it does anyway. Also, if the same acceptors were formed twice, only one of
+//! the two clusters can have a majority.
 //!
-//! The highest journal position reported for each disk, by its acceptor or by others, is
-//! remembered. A hello with a lower position comes from a disk that was rolled back.
+//! There is a shortcut for a process whose data already names its cluster. It adopts that cluster
+//! as soon as one acceptor reports a live leader, because a leader has such a quorum. So a learner
+//! that restarts during a partial partition can still serve, with a peer relaying for it.
+//!
+//! # Early clients
+//!
+//! A client that connects before adoption is *early*. It isn't told the cluster's ID, so it can't
+//! notice if the cluster was restored since it opened its session. Its session ID may then belong
+//! to another client in the restored cluster. So an early client must reconnect before it uses a
+//! session here.
+//!
+//! # Rolled-back disks
+//!
+//! This module remembers the highest position of each disk, as reported by the disk's acceptor or
+//! by other processes. A hello with a lower position comes from a disk that was rolled back. For
+//! example, if a2 once reported position 500 and reconnects with 400, it has lost votes.
+//!
+//! Copies of a data directory have the same disk ID. They are told apart by their *starts*: each
+//! time that a server starts, it adds a random ID to a list in its directory.
 
 use std::collections::BTreeMap;
 
@@ -23,43 +39,46 @@ use synod_protocol::{AcceptorId, ClusterId, DiskId, DiskPositions, NodeId, Roste
 /// Why an early client is disconnected.
 pub(super) const EARLY_SESSION: &str = "it names a session, and wasn't told of which cluster this process is";
 
-/// How many rolled-back copies of one disk are told apart.
+/// The maximum number of rolled-back copies of one disk that are tracked individually.
 const MAX_COPIES: usize = 64;
 
-/// What follows from an acceptor's hello.
+/// The result of verifying an acceptor's hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// The peer belongs to the adopted cluster: use the link.
     Member,
-    /// Like `Member`, and this hello completed the quorum of these rosters.
+    /// Like `Member`, but the cluster has only just been adopted, with these rosters.
     Adopted(ClusterId, Rosters),
-    /// No quorum has reported its cluster yet. Keep the link parked.
+    /// The acceptor's cluster can't be adopted yet. Keep the connection, but don't use it for now.
     Waiting,
     /// The acceptor isn't formed, so it doesn't vote.
     NotFormed,
     /// The peer belongs to a cluster other than the adopted one.
     Foreign(ClusterId),
-    /// The acceptor's disk was rolled back.
+    /// The acceptor's disk was rolled back from position `from` to position `to`.
     RolledBack { disk: DiskId, from: u64, to: u64 },
 }
 
-/// What a process that dials acceptors knows of its cluster.
+/// The adoption state of a proposer or learner, and what it knows about the acceptors' disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Adoption {
     adopted: Option<ClusterId>,
-    /// Until one is adopted: the newest rosters of each cluster, and the acceptors that claim it.
+    /// Until a cluster is adopted: the newest rosters of each cluster, and the acceptors that claim
+    /// to belong to it.
     candidates: BTreeMap<ClusterId, (Rosters, BTreeMap<AcceptorId, DiskId>)>,
-    /// The candidates that mustn't be adopted, because this process doesn't mean them (S13).
+    /// The candidates that must not be adopted, because this process doesn't intend to join them.
     barred: Vec<ClusterId>,
-    /// The cluster of this process's data, once an acceptor has said that it has a leader.
-    led: Option<ClusterId>,
-    /// What each acceptor has said of its directory with its latest hello.
+    /// The cluster that this process's data belongs to. It is set only once an acceptor has
+    /// reported that this cluster has a leader.
+    cluster_with_leader: Option<ClusterId>,
+    /// The starts that each acceptor sent with its latest hello.
     starts: BTreeMap<NodeId, Starts>,
-    /// The journal positions seen of each disk.
+    /// The journal positions that have been seen for each disk.
     seen: BTreeMap<DiskId, DiskHistory>,
-    /// The highest disk positions that the role knew whenever an acceptor was dialed.
+    /// The highest position of each disk that the role has learned of. It is updated before each
+    /// dial.
     positions: DiskPositions,
-    /// The early clients that are connected, each with whether it has named a session.
+    /// The connected early clients, and whether each has referred to a session.
     early_clients: BTreeMap<NodeId, bool>,
 }
 
@@ -67,8 +86,10 @@ pub(super) struct Adoption {
 struct DiskHistory {
     /// The highest position reported.
     highest: u64,
-    /// Each copy that was rolled back, with its position then. It stays refused: new records don't
-    /// bring back the votes that it forgot. Only the directory that has never left them may return.
+    /// For each copy of the disk that was found to be rolled back: its starts, and its position at
+    /// that time. Such a copy stays refused even if its position catches up, because new records
+    /// don't bring back the lost votes. A directory is accepted again only if its starts prove that
+    /// it doesn't descend from any of these copies.
     rolled_back: Vec<(Starts, u64)>,
 }
 
@@ -92,44 +113,46 @@ impl Adoption {
         !self.early_clients.is_empty()
     }
 
-    /// A peer names a session. Returns whether it may: without a cluster, no session exists yet.
+    /// Records that `peer` has sent a message with a session ID, and returns whether that is
+    /// allowed. It isn't allowed for an early client after adoption. Before adoption it is
+    /// harmless, because no session exists here yet.
     pub(super) fn on_session(&mut self, peer: NodeId) -> bool {
         let Some(has_named) = self.early_clients.get_mut(&peer) else { return true };
         *has_named = true;
         self.adopted.is_none()
     }
 
-    /// The early clients that have named a session.
+    /// The early clients that have referred to a session.
     pub(super) fn early_sessions(&self) -> Vec<NodeId> {
         self.early_clients.iter().filter(|(_, has_named)| **has_named).map(|(client, _)| *client).collect()
     }
 
-    /// A process has reported the members of its cluster.
+    /// Records the rosters that a process has reported, if no cluster is adopted yet.
     pub(super) fn learn_members(&mut self, reported: &Members) {
         if let (None, Some(cluster)) = (self.adopted, reported.cluster) {
             self.candidates.entry(cluster).or_default().0.merge(&reported.rosters.in_force());
         }
     }
 
-    /// The newest rosters reported for `cluster`, until one is adopted.
+    /// The newest rosters reported for `cluster`. `None` once a cluster is adopted.
     pub(super) fn rosters_of(&self, cluster: Option<ClusterId>) -> Option<&Rosters> {
         self.candidates.get(&cluster?).map(|(rosters, _)| rosters)
     }
 
     /// Call this before an acceptor is dialed. Returns the positions against which to verify its
-    /// hello. A higher position that is learned later may have been reached only after the hello
-    /// was sent.
+    /// hello. Positions that are learned later must not be used: the disk may have reached them
+    /// after it sent the hello, and would wrongly look rolled back.
     pub(super) fn positions_before_dial(&mut self, reported: Option<&DiskPositions>) -> DiskPositions {
         reported.into_iter().flat_map(DiskPositions::all).for_each(|disk| _ = self.positions.record(disk));
         self.positions.clone()
     }
 
-    /// An acceptor hears a leader of the cluster to which this process's data belongs.
-    pub(super) fn on_led(&mut self, own: ClusterId) {
-        self.led = Some(own);
+    /// Records that an acceptor hears from a leader of `own`, the cluster of this process's data.
+    pub(super) fn on_leader_reported(&mut self, own: ClusterId) {
+        self.cluster_with_leader = Some(own);
     }
 
-    /// The next hello of `node` comes from a directory with these starts.
+    /// Records the starts of `node`, which `verify` will use for that node's next hello.
     pub(super) fn expect_starts(&mut self, node: NodeId, starts: Starts) {
         self.starts.insert(node, starts);
     }
@@ -152,7 +175,9 @@ impl Adoption {
                 seen.rolled_back.iter().find(|(copy, _)| starts.may_continue(copy)).map(|(_, to)| *to);
             let is_behind = position < seen.highest;
             if earlier.is_none() && is_behind {
-                // Without starts, the entry stands for all copies, and so is the last one (I14).
+                // Keep the list bounded. When it is full, add an entry with empty starts. That
+                // entry matches every directory, so all later hellos of this disk are refused, and
+                // the list stops growing.
                 let copy = if seen.rolled_back.len() < MAX_COPIES { starts } else { Starts::default() };
                 seen.rolled_back.push((copy, position));
             }
@@ -162,7 +187,7 @@ impl Adoption {
             seen.highest = position;
         }
 
-        // This hello replaces what the acceptor has claimed before.
+        // This hello replaces the acceptor's earlier claims.
         for (_, acceptors) in self.candidates.values_mut() {
             acceptors.remove(&acceptor);
         }
@@ -178,17 +203,20 @@ impl Adoption {
         }
     }
 
-    /// Bars the candidates that `may_adopt` refuses, and no others.
+    /// Bars the candidates for which `may_adopt` is false, and allows all others.
     pub(super) fn restrict(&mut self, may_adopt: impl Fn(ClusterId) -> bool) {
         self.barred = self.candidates.keys().copied().filter(|id| !may_adopt(*id)).collect();
     }
 
-    /// Adopts this cluster, if the acceptors that claim it are a quorum of its newest roster.
+    /// Adopts `cluster` if the acceptors that claim it are a Phase-1 quorum of its newest rosters.
+    /// One acceptor is enough if the cluster is known to have a leader. A barred cluster is never
+    /// adopted.
     pub(super) fn try_adopt(&mut self, cluster: ClusterId) -> Verdict {
         let Some((rosters, acceptors)) = self.candidates.get(&cluster) else { return Verdict::Waiting };
         let voters: Vec<Voter> = acceptors.iter().map(|(id, disk)| (*id, *disk)).collect();
-        let is_led = self.led == Some(cluster) && rosters.now.is_known() && !voters.is_empty();
-        if !(is_led || rosters.is_phase1(&voters)) || self.barred.contains(&cluster) {
+        let has_leader =
+            self.cluster_with_leader == Some(cluster) && rosters.now.is_known() && !voters.is_empty();
+        if !(has_leader || rosters.is_phase1(&voters)) || self.barred.contains(&cluster) {
             return Verdict::Waiting;
         }
 

@@ -1,18 +1,27 @@
-//! Keeps one connection to each node that this one dials ([`synod_protocol::Cluster::dials`]), and
-//! reconnects with exponential backoff.
+//! Outbound connections: keeps one *link* (a connection that carries messages) to each node that
+//! this process dials ([`synod_protocol::Cluster::dials`]), and reconnects with exponential
+//! backoff. A link begins with a handshake, in which each side identifies itself with a *hello*.
 //!
-//! A node may have several addresses. The cluster file's is dialed first. The others are only asked
-//! for their roster. If one replies, the pending hello is cut short, and that address is dialed
-//! next. So a dead address costs little time. There is one hello at a time: two addresses may lead
-//! to one process, and its second connection would replace the first.
+//! # Addresses and timeouts
 //!
-//! A reply from the hello's own address cuts it short too. A host that loses power forgets the
-//! hellos that it has received, and nothing tells their senders. So while a hello waits, each round
-//! of member discovery asks all addresses of its node, whatever other links seem to be up.
+//! A node may have several addresses. Only one of them gets a hello at a time, beginning with the
+//! address in the cluster file. Two addresses may lead to the same process, and its second
+//! connection would replace the first. The other addresses only get a request for their roster, to
+//! see whether they are alive. If one of them replies, the pending hello's timeout is shortened,
+//! and the address that replied is dialed next. So a dead address costs little time.
 //!
-//! A peer's state is logged when it changes, not at each attempt. Upholds S12: no link is opened
-//! before the cluster is adopted, and none to an acceptor that isn't formed, belongs to another
-//! cluster, or has a disk that was rolled back.
+//! A hello may also be lost at a live address: a host that loses power forgets the hellos that it
+//! has received, without notifying their senders. So while a hello is overdue, this process
+//! regularly requests the roster from all addresses of that node, including the hello's own
+//! address. A reply shortens the timeout.
+//!
+//! # Which peers are used
+//!
+//! No link is opened until this process has *adopted* its cluster, which normally takes a quorum of
+//! acceptors that confirm the cluster's ID (`adoption.rs`). No link is opened to an acceptor that
+//! isn't formed, belongs to another cluster, or has a disk that was rolled back (rule S12).
+//!
+//! A peer's state is logged when it changes, not at each attempt.
 
 use std::time::Duration;
 
@@ -31,9 +40,11 @@ use super::handshakes::{Handshake, Purpose, Reply, failure_reason};
 use super::{Network, Notification};
 use crate::host::{ConnectionId, HostCommand};
 
-/// Minimum time for a hello, if the node answers another request.
+/// The timeout of a hello is never shortened to less than this.
 pub(super) const HEAD_START: Duration = Duration::from_millis(250);
-/// A hello and its callback each take one round trip to connect, and one for the greeting.
+/// The round trips that a handshake takes. The hello needs two: one to connect, and one for the
+/// exchange. Without TLS, the peer dials back to verify the sender's ID (a *callback*), which needs
+/// two more.
 pub(super) const HELLO_ROUND_TRIPS: u32 = 4;
 
 /// The state of the outbound connection to one node.
@@ -42,20 +53,22 @@ pub(super) struct Dial {
     state: State,
     /// The address that was dialed last.
     address: String,
-    /// Another address to dial next: the node has moved there, or a process has replied there.
+    /// A different address to dial next, because the node has moved there or a process has replied
+    /// there.
     next_address: Option<String>,
-    /// Failed attempts since a connection last stayed up for a while.
+    /// The number of failed attempts, which determines the backoff. It is reset when a connection
+    /// has stayed up for `reconnect_max_ms`.
     failures: u32,
-    /// Hellos whose timeout was shortened since a connection was last opened.
+    /// How many hellos have had their timeout shortened since the last successful connection.
     shortened_hellos: u32,
-    /// Why the node isn't connected, as logged last.
+    /// The last logged reason why the node isn't connected.
     logged_error: Option<(Level, String)>,
-    /// When the first attempt failed since a connection was last opened.
+    /// The time of the first failed attempt since a connection was last opened.
     failing_since: Option<Duration>,
 }
 
 impl Dial {
-    /// The node has moved: dial this address next.
+    /// Makes the next attempt dial `address`, because the node has moved.
     pub(super) fn redirect(&mut self, address: Option<String>) {
         self.next_address = address;
     }
@@ -69,15 +82,16 @@ enum State {
     BackingOff {
         until: Duration,
     },
-    /// A hello or a stop order waits for its reply.
+    /// This process has sent a hello, or an order to stop, and waits for the reply.
     Handshaking,
-    /// The node's hello has shown a newer roster, which is fetched before the hello is verified.
+    /// The node's hello shows that it knows a newer roster. This process fetches that roster before
+    /// it verifies the hello.
     FetchingRoster {
         connection: ConnectionId,
         identity: NodeIdentity,
         known: DiskPositions,
     },
-    /// A formed acceptor, whose link waits until a quorum has reported the cluster's id.
+    /// The node is a formed acceptor. Its link waits until this process has adopted a cluster.
     AwaitingAdoption {
         connection: ConnectionId,
         theirs: ClusterId,
@@ -88,7 +102,8 @@ enum State {
 }
 
 impl State {
-    /// The *parked* connection: it has exchanged hellos, but isn't open yet.
+    /// The *parked* connection, if any. A connection is parked if it has exchanged hellos, but
+    /// doesn't carry messages yet.
     fn parked(&self) -> Option<ConnectionId> {
         match self {
             State::FetchingRoster { connection, .. } | State::AwaitingAdoption { connection, .. } => {
@@ -101,25 +116,28 @@ impl State {
 
 /// Why a dial attempt failed.
 enum DialError {
-    /// The peer starts, joins or stops. This is logged only if it lasts, as a warning.
+    /// The peer is starting, joining or stopping. This is logged at debug level, and as a warning
+    /// if it lasts.
     Routine(String),
     /// The peer may be down. This is logged at once, and as a warning if it lasts.
     Ordinary(String),
-    /// The two don't fit together. This is logged as a warning.
+    /// The two processes are incompatible. This is logged as a warning.
     Refused(String),
-    /// Logged as an error: an operator must act at once.
+    /// An operator must act at once. This is logged as an error.
     Severe(String),
 }
 
-/// This process's own handshakes.
+/// Outbound handshakes.
 impl Network {
-    /// The other members that this process couldn't find through `file`, or by default through the
-    /// cluster file with which it started.
+    /// The other members for which `file` has no address, or a wrong one. `file` defaults to the
+    /// cluster file with which the process started.
     #[doc(hidden)]
     pub fn unlisted_members(&self, file: Option<&synod_protocol::Cluster>) -> Vec<NodeId> {
         let is_listed = |node: NodeId, recorded: &str| {
             let Some(listed) = file.unwrap_or(&self.file).address(node) else { return false };
-            // The roster may be the outdated one, so a connection must prove the file wrong.
+            // If the file and the roster have different addresses, either may be outdated. So if
+            // this process dials the node, it trusts the file unless it is connected to the node at
+            // another address.
             let may_work = |dial: &Dial| dial.address == listed || !self.is_connected(node);
             listed == recorded || self.dials.get(&node).is_some_and(may_work)
         };
@@ -127,16 +145,19 @@ impl Network {
         others.filter(|(node, recorded)| !is_listed(*node, recorded)).map(|(node, _)| node).collect()
     }
 
-    /// How this process introduces itself to `to`.
+    /// The hello with which this process introduces itself to `to`.
     pub(super) fn hello(&self, to: NodeId) -> Hello {
         let known = self.membership.rosters().in_force().version();
         Hello { standing: self.identity(), known, ..Hello::new(self.node, to, &self.file) }
     }
 
-    /// The hello for a new dial attempt. This process confirms the attempt if `to` calls back.
+    /// The hello for a new dial attempt. The attempt is remembered, so that this process can
+    /// confirm it if `to` makes a callback.
     pub fn outbound_hello(&mut self, to: NodeId) -> Hello {
         let mut hello = Hello { call: self.handshakes.new_dial_number(to), ..self.hello(to) };
-        // Otherwise a stranger with the same certificates would take this caller for its member.
+        // In a server, put the ID of the server's cluster into the hello even before adoption.
+        // Otherwise an unrelated cluster with the same certificates would accept this process as
+        // its own member.
         hello.standing.cluster = hello.standing.cluster.or(self.neighbours.of_server());
         hello
     }
@@ -145,7 +166,7 @@ impl Network {
         Duration::from_millis(self.file.tuning.hello_timeout_ms)
     }
 
-    /// Has the host connect to `address` and send `greeting`.
+    /// Starts a handshake: commands the host to connect to `address` and send `greeting`.
     pub(super) fn greet(
         &mut self,
         now: Duration,
@@ -155,7 +176,8 @@ impl Network {
         purpose: Purpose,
     ) {
         let timeout = match purpose {
-            // The callers that wait for a callback must get their reply within their own timeout.
+            // A callback verifies inbound connections whose senders are waiting with the normal
+            // timeout. So the callback must end well before that.
             Purpose::Callback(_) => self.hello_timeout() / 2,
             Purpose::Link(_) | Purpose::Stop | Purpose::SelfCheck | Purpose::Members => self.hello_timeout(),
         };
@@ -166,7 +188,7 @@ impl Network {
         self.wake_by(now + timeout);
     }
 
-    /// A handshake has got its reply, or has failed.
+    /// Handles the reply to a handshake, or its failure.
     pub(crate) fn on_reply(&mut self, now: Duration, connection: ConnectionId, reply: Reply) {
         let Some((Handshake { to, address, purpose }, started_at)) = self.handshakes.finish(connection)
         else {
@@ -179,7 +201,8 @@ impl Network {
             }
             Ok(Greeting::Rosters(members)) => self.neighbours.record(to, &address, Profile::of(members)),
             Err(_) => self.neighbours.record(to, &address, None),
-            // Only an introduction says whose refusal this is.
+            // Other replies, such as refusals, don't name a cluster. `on_introduction` records the
+            // cluster if the peer described it separately.
             Ok(_) => {}
         }
 
@@ -208,7 +231,8 @@ impl Network {
         }
     }
 
-    /// Keeps a report of slow syncs that arrives on a parked connection. It counts once that opens.
+    /// Stores an acceptor's report that its disk syncs are slow, if the report arrives on a parked
+    /// connection. The report affects the timeouts once the connection opens.
     pub(crate) fn on_early_sync_time(&mut self, connection: ConnectionId, sync: Duration) {
         let parked = self.dials.iter().find(|(_, dial)| dial.state.parked() == Some(connection));
         if let Some((from @ NodeId::Acceptor(_), _)) = parked {
@@ -228,6 +252,8 @@ impl Network {
         let (mut before, cluster) = (std::mem::take(&mut self.dials), self.cluster());
         let dialed = cluster.nodes().map(|(peer, _)| peer).filter(|peer| cluster.dials(self.node, *peer));
         self.dials = dialed.map(|peer| (peer, before.remove(&peer).unwrap_or_default())).collect();
+
+        // Drop the handshakes and connections of the nodes that are no longer dialed.
         for (peer, dial) in before {
             if let Some(connection) = self.handshakes.dial_to(peer).or(dial.state.parked()) {
                 self.handshakes.finish(connection);
@@ -238,7 +264,8 @@ impl Network {
         self.wake_by(now);
     }
 
-    /// See [`Control::AlsoAt`](synod_protocol::Control::AlsoAt).
+    /// Records an operator's hint that `node` may be at `address`. See
+    /// [`Control::AlsoAt`](synod_protocol::Control::AlsoAt).
     pub(crate) fn on_also_at(&mut self, node: NodeId, address: &str) {
         self.membership.expect_at(node, address);
     }
@@ -246,7 +273,8 @@ impl Network {
     /// Dials the nodes whose backoff is over.
     pub(super) fn dial_due_peers(&mut self, now: Duration, positions: Option<&DiskPositions>) {
         for to in self.dials.keys().copied().collect::<Vec<_>>() {
-            // Only acceptors can prove which cluster they belong to.
+            // Until a cluster is adopted, dial only acceptors, because only their hellos count
+            // towards the adoption.
             let may_dial = matches!(to, NodeId::Acceptor(_)) || self.adoption.adopted().is_some();
             match self.dials[&to].state {
                 State::BackingOff { until } if now < until => self.wake_by(until),
@@ -266,7 +294,8 @@ impl Network {
         dial.state = State::Handshaking;
         dial.address = address.clone();
 
-        // A reply without an introduction must not inherit the starts of an earlier one.
+        // Forget the acceptor's `Starts`, which identify the copy of its data directory. If the
+        // next reply doesn't include any, the old ones must not be used to verify it.
         self.adoption.expect_starts(to, Starts::default());
         let hello = self.outbound_hello(to);
         let known = self.adoption.positions_before_dial(positions);
@@ -275,7 +304,7 @@ impl Network {
         addresses.into_iter().for_each(|other| self.fetch_members(now, to, other));
     }
 
-    /// A hello has got its reply, or has failed.
+    /// Handles the reply to a hello, or its failure.
     pub(super) fn on_hello_reply(
         &mut self,
         now: Duration,
@@ -284,28 +313,31 @@ impl Network {
         known: DiskPositions,
         reply: Reply,
     ) {
-        // An earlier connection may have brought a report, and ended while it was parked.
+        // Forget any report of slow syncs from an earlier connection that ended while it was
+        // parked.
         self.sync_times.on_disconnect(to);
 
         let address = self.dials[&to].address.clone();
-        let stranger = self.stranger_at(to, &address);
+        let foreign = self.foreign_cluster_at(to, &address);
         if let Ok(Greeting::Refused(why)) = &reply
-            && (stranger.is_some()
+            && (foreign.is_some()
                 || matches!(
                     why,
                     HandshakeRefusal::OtherCluster { .. } | HandshakeRefusal::Certificate { .. }
                 ))
         {
-            // Only its roster tells a successor from a stranger.
+            // The peer seems to belong to another cluster. Fetch its roster, because only that
+            // shows whether its cluster is a successor of this one, or is unrelated.
             self.fetch_members(now, to, address);
-            if let Some(why) = stranger {
+            if let Some(why) = foreign {
                 return self.fail(now, to, connection, DialError::Severe(why));
             }
         }
 
         let error = match reply {
             Ok(Greeting::Hello(theirs)) => {
-                // This hello has no cluster id, since `verify_peer` compares the clusters.
+                // Check the reply against a hello without a cluster ID, so that this check ignores
+                // the clusters. `verify_peer` compares them later.
                 let own = Hello::new(self.node, to, &self.file);
                 let identity = theirs.standing;
                 match handshake::check_reply(&own, &theirs) {
@@ -329,8 +361,8 @@ impl Network {
         self.fail(now, to, connection, error);
     }
 
-    /// The request for the roster of `to` at this address has ended. `result` is the time that
-    /// its reply took, or why it has failed.
+    /// Handles the end of a request for the roster of `to` at `address`. `result` is the time that
+    /// the reply took, or the reason for the failure.
     pub(super) fn on_members_fetched(
         &mut self,
         now: Duration,
@@ -339,7 +371,7 @@ impl Network {
         result: Result<Duration, String>,
     ) {
         let hello_timeout = self.hello_timeout();
-        let is_stranger = self.stranger_at(to, &address).is_some();
+        let is_foreign = self.foreign_cluster_at(to, &address).is_some();
         let Some(dial) = self.dials.get_mut(&to) else { return };
 
         match (&dial.state, result) {
@@ -350,11 +382,12 @@ impl Network {
                     Err(why) => self.fail(now, to, connection, DialError::Ordinary(why)),
                 }
             }
-            (State::Handshaking | State::BackingOff { .. }, Ok(took)) if !is_stranger => {
+            (State::Handshaking | State::BackingOff { .. }, Ok(took)) if !is_foreign => {
                 if address != dial.address {
                     dial.next_address = Some(address);
                 }
-                // The hello may only be slow, so each further one gets twice the time.
+                // The node is alive, so stop waiting long for the pending hello. But the hello may
+                // merely be slow, so double the shortened timeout each time that this happens.
                 let timeout = Backoff::new(HEAD_START + 3 * took, hello_timeout).delay(dial.shortened_hellos);
                 dial.shortened_hellos += u32::from(self.handshakes.shorten_hello(to, timeout));
                 self.wake_by(now);
@@ -418,7 +451,8 @@ impl Network {
         self.fail(now, to, connection, DialError::Refused(why));
     }
 
-    /// Whether a replaced acceptor still runs at this address, while the member is at another.
+    /// Whether the process at `address` is an old acceptor that was replaced but still runs. That
+    /// is so if the member has another address, and no known roster has this process's disk.
     fn is_replaced_acceptor(&self, node: NodeId, address: &str, identity: NodeIdentity) -> bool {
         let (NodeId::Acceptor(id), Some(disk)) = (node, identity.disk) else { return false };
         let reported = self.adoption.rosters_of(identity.cluster);
@@ -426,7 +460,8 @@ impl Network {
         self.cluster().address(node) != Some(address) && !rosters.any(|roster| roster.is_member((id, disk)))
     }
 
-    /// The cluster is adopted: notifies the role, and then opens the links that waited for that.
+    /// Notifies the role that `cluster` is adopted, and then opens the links that were waiting for
+    /// the adoption.
     pub(super) fn on_adopted(&mut self, now: Duration, cluster: ClusterId, rosters: Rosters) {
         info!(%cluster, "a quorum of acceptors belongs to this cluster; takes part");
         if self.neighbours.is_renamed(cluster) {
@@ -481,7 +516,8 @@ impl Network {
         }
     }
 
-    /// The open connection with `peer` has ended. If it had been up for a while, redials at once.
+    /// Handles the end of the open connection with `peer`. Redials at once if the connection had
+    /// been up for `reconnect_max_ms`, and otherwise backs off.
     pub(super) fn on_link_lost(&mut self, now: Duration, peer: NodeId, why: &str) {
         let Some(dial) = self.dials.get_mut(&peer) else { return };
         let State::Open { since } = dial.state else { return };
@@ -528,7 +564,7 @@ impl Network {
         let tuning = &self.file.tuning;
         let failures = self.dials[&to].failures;
         let [min, max] = [tuning.reconnect_min_ms, tuning.reconnect_max_ms].map(Duration::from_millis);
-        // Jitter adds up to a quarter, and the delay must stay within its maximum.
+        // Jitter adds up to a quarter, so scale by 4/5 to keep the delay within its maximum.
         let until = now + Backoff::new(min, max.max(min)).jittered(failures, &mut self.random) * 4 / 5;
 
         let dial = self.dial_of(to);
@@ -542,15 +578,20 @@ impl Network {
     }
 }
 
-/// Yielding to another process with this one's id (M10). The proposer and learner of a replaced
-/// host have the ids of their successors, and each pair would keep replacing the other's
-/// connections. So the one that isn't at the roster's address stays disconnected from all members.
-/// It doesn't stop, because it may be the successor, and about to be listed.
+/// Yielding to a *duplicate*, which is another process with this process's ID.
+///
+/// When a host is replaced, its proposer and learner have the same IDs as their replacements. If
+/// the old ones still run, the duplicates would keep displacing each other's connections. So the
+/// process that isn't at the roster's address *yields*: it stays disconnected from all members
+/// (rule M10: a removed process must stop taking part). It doesn't exit, because it may be the
+/// replacement, which the roster is about to list.
 impl Network {
-    /// A link to `peer` has opened, which may have replaced that of the listed process.
+    /// Checks for a duplicate after a link to `peer` has opened. If there is a duplicate, the new
+    /// link may have displaced the duplicate's own link to `peer`.
     fn check_for_duplicate(&mut self, now: Duration, peer: NodeId) {
-        // A copy of a whole cluster reaches its acceptors at other addresses than the roster's, and
-        // doesn't compete with the original.
+        // Check only if `peer` is an acceptor at its address in the roster. Otherwise this process
+        // may belong to a copy of the whole cluster that runs at other addresses. Such a copy
+        // doesn't compete with the original, and so needn't yield.
         let dialed = &self.dials[&peer].address;
         if matches!(peer, NodeId::Acceptor(_))
             && self.membership.rosters().now.addresses.get(&peer) == Some(dialed)
@@ -560,8 +601,10 @@ impl Network {
         }
     }
 
-    /// Sends a hello to this process's listed address, if its file gives it another one. It doesn't
-    /// answer its own hello, so another spelling of its address does no harm.
+    /// Looks for a duplicate by sending a hello to the address that the roster has for this
+    /// process's ID. Sends nothing if the cluster file has the same address. If the hello reaches
+    /// this process itself, it is left unanswered, so the process doesn't mistake itself for a
+    /// duplicate.
     pub(super) fn send_self_check(&mut self, now: Duration) {
         let in_file = self.file.address(self.node);
         let Some(listed) = self.cluster().address(self.node).filter(|listed| Some(*listed) != in_file) else {
@@ -603,22 +646,23 @@ impl Network {
         }
     }
 
-    /// Whether the process at `address` has introduced itself as a part of the adopted cluster.
+    /// Whether the process at `address` has said that it belongs to the adopted cluster.
     fn is_introduced_member(&self, node: NodeId, address: &str) -> bool {
         self.adoption.adopted().is_some_and(|own| self.neighbours.introduced_at(node, address) == Some(own))
     }
 }
 
-/// Telling this process's cluster from others (S13): see `neighbours.rs`.
+/// Keeping this process out of other clusters that answer at its addresses. See `neighbours.rs`.
 impl Network {
     pub(crate) fn tie_to_data(&mut self, cluster: ClusterId) {
         self.neighbours.tie_to_data(cluster);
     }
 
-    /// A server calls this before the first step, with the cluster of its data if it has any.
+    /// Tells this role which cluster its server belongs to. A server calls this before the first
+    /// step. `cluster` is the cluster of the server's data, or `None` if it has no data.
     #[doc(hidden)]
     pub fn tie_to_server(&mut self, name: ClusterName, cluster: Option<Profile>) {
-        // An acceptor is what its own disk says.
+        // An acceptor's cluster is determined only by its own disk.
         let cluster = if matches!(self.node, NodeId::Acceptor(_)) { None } else { cluster };
         self.neighbours.tie_to_server(name, cluster.as_ref().map(|cluster| cluster.id));
         if let Some(cluster) = cluster.filter(|cluster| cluster.rosters.now.is_known()) {
@@ -635,11 +679,12 @@ impl Network {
         self.identity().cluster.or_else(|| self.neighbours.choice(&self.file))
     }
 
-    fn stranger_at(&self, node: NodeId, address: &str) -> Option<String> {
-        self.neighbours.stranger_at(self.chosen_cluster()?, node, address)
+    fn foreign_cluster_at(&self, node: NodeId, address: &str) -> Option<String> {
+        self.neighbours.foreign_cluster_at(self.chosen_cluster()?, node, address)
     }
 
-    /// The members of its current roster, or of its file if it knows no roster.
+    /// A compact summary of the members and their addresses. It is based on this process's current
+    /// roster, or on its cluster file if it knows no roster.
     fn layout(&self) -> Layout {
         let roster = &self.adoption.rosters_of(self.own_cluster()).unwrap_or(self.membership.rosters()).now;
         if roster.is_known() {
@@ -653,7 +698,9 @@ impl Network {
         self.membership.has_reached(address) || self.layout().has(address)
     }
 
-    /// What follows this process's hello to the address `dialed`, or without one its reply.
+    /// The *introduction*: a description of this process's cluster, which it sends along with its
+    /// first frame. `dialed` is the address of an outbound connection, or `None` for an inbound
+    /// connection.
     #[doc(hidden)]
     pub fn introduction(&self, dialed: Option<&str>) -> Introduction {
         Introduction {
@@ -666,7 +713,8 @@ impl Network {
         }
     }
 
-    /// The host calls this before it passes on a reply that has an introduction.
+    /// Records the introduction that came with a peer's reply. Call this before passing on the
+    /// reply itself.
     #[doc(hidden)]
     pub fn on_introduction(&mut self, connection: ConnectionId, introduction: &Introduction) {
         if let Some(handshake) = self.handshakes.get(connection) {
@@ -676,7 +724,7 @@ impl Network {
                 && let Some(own) =
                     introduction.cluster.filter(|theirs| Some(*theirs) == self.neighbours.stored())
             {
-                self.adoption.on_led(own);
+                self.adoption.on_leader_reported(own);
             }
             if matches!(handshake.purpose, Purpose::Link(_)) {
                 self.adoption.expect_starts(handshake.to, introduction.starts.clone());
@@ -684,8 +732,9 @@ impl Network {
         }
     }
 
-    /// Adopts `cluster` if that is due. Otherwise gives up the links that wait at other clusters'
-    /// acceptors, if its own may be at further addresses.
+    /// Adopts `cluster` if the conditions are met. Otherwise logs an error for each parked link
+    /// that leads to an acceptor of the wrong cluster. If that node has further addresses, the link
+    /// is also closed, because the right cluster may be at one of them.
     pub(super) fn try_adopt(&mut self, now: Duration, cluster: Option<ClusterId>) {
         self.adoption.restrict(|id| self.neighbours.may_adopt(&self.file, id));
         if let Some(Verdict::Adopted(cluster, rosters)) = cluster.map(|id| self.adoption.try_adopt(id)) {
@@ -696,7 +745,7 @@ impl Network {
             let dial = &self.dials[&to];
             if let State::AwaitingAdoption { connection, .. } = dial.state
                 && let Some(why) =
-                    self.stranger_at(to, &dial.address).or_else(|| self.neighbours.refusal(&self.file))
+                    self.foreign_cluster_at(to, &dial.address).or_else(|| self.neighbours.refusal(&self.file))
             {
                 if self.membership.addresses(&self.file, to).len() > 1 {
                     self.fail(now, to, connection, DialError::Severe(why));

@@ -1,6 +1,9 @@
-//! Which cluster this process means before it has adopted one, and which others it has met (S13).
+//! Tracks which clusters this process has seen at which addresses. Several clusters may answer
+//! there, for example after hosts were reused. At startup, these observations determine which
+//! cluster a proposer or learner intends to join, and keep it out of the others. It *adopts*
+//! (joins) that cluster once a quorum of the acceptors has answered (`adoption.rs`).
 //!
-//! This is what it knows and has seen. The protocol's policy decides.
+//! This module only holds the observations. `synod_protocol::policy` makes the choice.
 
 use synod_protocol::policy::{Caller, Daemon, Tie, Verdict, judge};
 use synod_protocol::{Cluster, ClusterId, ClusterName, NodeId, Profile, Sightings};
@@ -36,7 +39,7 @@ impl Neighbours {
         &self.name
     }
 
-    /// The cluster of its own data, or of its server's.
+    /// The cluster that this process's data, or its server's data, belongs to.
     pub(super) fn stored(&self) -> Option<ClusterId> {
         match self.tie {
             Tie::OnlyFile => None,
@@ -44,7 +47,7 @@ impl Neighbours {
         }
     }
 
-    /// The cluster of its server's data.
+    /// If this role runs in a server that has data, the cluster that this data belongs to.
     pub(super) fn of_server(&self) -> Option<ClusterId> {
         if let Tie::Server(id) = self.tie { Some(id) } else { None }
     }
@@ -57,8 +60,9 @@ impl Neighbours {
         self.sightings.describe(cluster);
     }
 
-    /// Why `node` at `address` counts as down for the cluster `own`, if another one answers there.
-    pub(super) fn stranger_at(&self, own: ClusterId, node: NodeId, address: &str) -> Option<String> {
+    /// If the process at `address` belongs to a cluster other than `own`, returns a message that
+    /// explains why `node` counts as down.
+    pub(super) fn foreign_cluster_at(&self, own: ClusterId, node: NodeId, address: &str) -> Option<String> {
         let other = self.sightings.at(node, address).filter(|other| other.id != own)?;
         let own = Profile { name: Some(self.name.clone()), ..Profile::new(own) };
         Some(format!(
@@ -67,13 +71,14 @@ impl Neighbours {
         ))
     }
 
-    /// The cluster that answers for `node` at `address`, if its processes send introductions.
-    /// Without one, a refusal doesn't say which cluster it is from.
+    /// The cluster that answers for `node` at `address`, provided that the cluster's name is known.
+    /// The name arrives only in an *introduction*, a description of the cluster that older releases
+    /// don't send. Without one, a refused connection doesn't show which cluster refused it.
     pub(super) fn introduced_at(&self, node: NodeId, address: &str) -> Option<ClusterId> {
         self.sightings.at(node, address).filter(|cluster| cluster.name.is_some()).map(|cluster| cluster.id)
     }
 
-    /// Whether this cluster has another name than the file.
+    /// Whether the name of the cluster `id` differs from the name in the cluster file.
     pub(super) fn is_renamed(&self, id: ClusterId) -> bool {
         self.sightings.profile(id).is_some_and(|cluster| !cluster.may_be_called(Some(&self.name)))
     }
@@ -82,13 +87,13 @@ impl Neighbours {
         Daemon { node: self.node, name: &self.name, file, tie: self.tie }
     }
 
-    /// The cluster that this process looks for, by what it has seen so far.
+    /// The cluster that this process should join, judging by the answers so far.
     pub(super) fn choice(&self, file: &Cluster) -> Option<ClusterId> {
         let verdict = judge(Caller::Daemon(self.as_caller(file)), &self.sightings);
         if let Verdict::Move(cluster, _) = verdict { Some(cluster) } else { None }
     }
 
-    /// Why its file can't tell, if it can't.
+    /// If the policy refuses all clusters that have answered, explains why.
     pub(super) fn refusal(&self, file: &Cluster) -> Option<String> {
         let verdict = judge(Caller::Daemon(self.as_caller(file)), &self.sightings);
         if let Verdict::Refuse(reason) = verdict { Some(reason.to_string()) } else { None }

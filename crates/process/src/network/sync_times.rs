@@ -1,6 +1,10 @@
-//! Slow syncs. An acceptor answers nobody while it syncs, and pings notice that only under steady
-//! writes, and late. So it measures its syncs and reports the slow ones, before the votes that
-//! have waited for them. A disk that hangs reports nothing, and lengthens no timeout.
+//! Measures and reports slow disk syncs, so that peers extend their timeouts instead of treating a
+//! slow acceptor as failed.
+//!
+//! An acceptor can't reply while it syncs. Its peers could measure that delay with their pings, but
+//! only under steady writes, and too late. So the acceptor measures its own syncs. After a slow
+//! sync, it first reports the duration, and then sends the votes that waited for that sync. A disk
+//! that hangs never finishes its sync, so it causes no report, and no timeout is extended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,19 +12,23 @@ use std::time::Duration;
 use synod_protocol::NodeId;
 use synod_protocol::transport::timeouts::MAX_DISK_DELAY;
 
-/// How long a slow sync counts after quicker ones: throttled disks are slow in bursts.
-const MEMORY: Duration = Duration::from_secs(5);
-/// Work that can wait leaves a slow disk alone for the time of this many syncs.
+/// The longest sync is remembered for this long, even if faster syncs follow, because a throttled
+/// disk is slow in bursts.
+const PEAK_RETENTION: Duration = Duration::from_secs(5);
+/// After a slow sync, background work that can wait is postponed by this many times the sync's
+/// duration.
 const REST_SYNCS: u32 = 32;
 
-/// An acceptor's own syncs, or what the acceptors have reported.
+/// The durations of an acceptor's own syncs, and the durations that acceptors have reported to this
+/// process.
 #[derive(Debug, Default)]
 pub(super) struct SyncTimes {
-    /// Shorter syncs count as zero, and longer ones as a multiple of this.
+    /// The granularity of the durations. A sync that is shorter than this counts as zero. A longer
+    /// sync is *slow*, and is rounded up to a multiple of this.
     unit: Duration,
-    /// The latest sync. It stays the best guess while nothing is written.
+    /// The duration of the latest sync. It remains the best estimate while nothing is written.
     latest: Duration,
-    /// When the latest slow one ended.
+    /// When the latest slow sync ended.
     latest_at: Duration,
     /// The longest recent sync, and when it ended.
     peak: Duration,
@@ -33,7 +41,7 @@ impl SyncTimes {
         SyncTimes { unit, ..SyncTimes::default() }
     }
 
-    /// A sync has ended. Returns whether [`SyncTimes::own`] has changed.
+    /// Records a finished sync. Returns whether [`SyncTimes::own`] has changed.
     #[inline]
     pub(super) fn on_sync(&mut self, now: Duration, took: Duration) -> bool {
         if took < self.unit {
@@ -54,7 +62,7 @@ impl SyncTimes {
 
     /// Forgets an old peak. Returns whether [`SyncTimes::own`] has changed.
     pub(super) fn expire(&mut self, now: Duration) -> bool {
-        let is_outdated = self.latest < self.peak && now >= self.peak_at + MEMORY;
+        let is_outdated = self.latest < self.peak && now >= self.peak_at + PEAK_RETENTION;
         if is_outdated {
             self.peak = self.latest;
             self.peak_at = now;
@@ -62,7 +70,7 @@ impl SyncTimes {
         is_outdated
     }
 
-    /// What this acceptor reports.
+    /// The sync duration that this acceptor reports to its peers.
     pub(super) fn own(&self) -> Duration {
         self.peak
     }
@@ -72,7 +80,7 @@ impl SyncTimes {
         self.latest
     }
 
-    /// From when on the disk may do work that can wait.
+    /// The earliest time at which postponed background work may use the disk again.
     pub(super) fn rested_at(&self) -> Duration {
         self.latest_at + REST_SYNCS * self.latest
     }
@@ -112,6 +120,6 @@ fn a_slow_sync_counts_until_quick_ones_have_followed_for_a_while() {
     assert!(syncs.rested_at() <= ms(61_001), "a quick disk needs no rest");
     assert!(!syncs.expire(ms(62_000)));
     assert_eq!(syncs.own(), ms(1_000));
-    assert!(syncs.expire(ms(61_000) + MEMORY));
+    assert!(syncs.expire(ms(61_000) + PEAK_RETENTION));
     assert_eq!(syncs.own(), ms(0));
 }

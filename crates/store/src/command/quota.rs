@@ -1,11 +1,15 @@
-//! Sets and enforces the [size quota](crate::quota): puts that would exceed it are refused (A8).
+//! Sets and enforces the [storage quota](crate::quota) (A8: puts that would exceed the quota are
+//! refused).
 //!
-//! Keys that existed before the quota are counted in key order, one batch with each `Limit` command
-//! and each put. So no command takes long, however many keys there are.
+//! When a quota is first set, the sizes of the existing keys must be added up. To keep every
+//! command short, that scan is spread out: each `Limit` command (which sets the quota) and each put
+//! counts one more batch of keys.
 //!
-//! Keys under a range tombstone stay in the usage until collection reaches them. A put that doesn't
-//! fit drives the collection until it fits, or until the usage is exact. So no outcome depends on a
-//! learner's pace of collection (S7).
+//! A large delete only hides its keys under a range tombstone. Their bytes remain in the usage
+//! until tombstone collection reaches them, and each learner collects at its own pace. That pace
+//! must not decide whether a put is refused (S7: all learners have the same state). So a put that
+//! doesn't fit first runs the collection itself, until the put fits or no deleted key remains in
+//! the usage.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,13 +22,16 @@ use super::ApplyContext;
 use crate::quota::Quota;
 use crate::storage::Storage;
 
-/// The keys and bytes that one `Limit` command scans.
+/// The size of the batch that one `Limit` command counts: the maximum number of keys, and the
+/// approximate maximum number of bytes.
 const SCAN_BATCH: (u64, u64) = (8_192, 8 << 20);
-/// The keys and bytes that one put scans, so that the scan ends even if the operator's command was
-/// interrupted.
+/// The same limits for one put. Puts continue the count so that it finishes even if the operator's
+/// command was interrupted.
 const PUT_SCAN_BATCH: (u64, u64) = (16, 16 << 10);
 
 impl<S: Storage> ApplyContext<'_, S> {
+    /// Sets the quota, or removes it if `max_bytes` is 0. The outcome shows whether some existing
+    /// keys remain to be counted.
     pub(super) fn set_quota(&mut self, max_bytes: u64) -> Outcome {
         let previous = self.authorizer.quota().cloned();
         let quota = (max_bytes > 0).then(|| self.continue_scan(Quota::new(max_bytes, previous), SCAN_BATCH));
@@ -36,8 +43,8 @@ impl<S: Storage> ApplyContext<'_, S> {
         if is_scanning { Outcome::LIMIT_COUNTING } else { Outcome::LIMIT_SET }
     }
 
-    /// Charges puts of distinct keys to the quota, or refuses them. On success the caller must
-    /// execute them.
+    /// Adds these puts to the quota's usage, or refuses them all if they don't fit. The keys must
+    /// be distinct. On success the caller must execute the puts.
     #[inline]
     pub(super) fn charge_puts<'k>(
         &mut self,
@@ -54,6 +61,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         let Some(quota) = self.authorizer.quota().cloned() else { return Ok(()) };
         let (mut quota, mut has_puts) = (self.continue_scan(quota, PUT_SCAN_BATCH), false);
         quota.forget_past_refusal();
+
         for (key, value) in puts {
             let mut before = 0;
             let _all = self.scan(&KeyRange::one(Bytes::copy_from_slice(key)).borrowed(), &mut |_, record| {
@@ -64,6 +72,9 @@ impl<S: Storage> ApplyContext<'_, S> {
             quota.charge(quota.cost(key, value.len()));
             has_puts = true;
         }
+
+        // The usage may still include deleted keys under range tombstones. Collect those keys
+        // before refusing the puts.
         while has_puts && quota.is_exceeded() {
             if !self.storage.may_release_quota() {
                 Arc::make_mut(self.authorizer).note_refusal(quota.used_bytes());
@@ -73,6 +84,7 @@ impl<S: Storage> ApplyContext<'_, S> {
             self.collect_step().into_iter().for_each(|keys| self.observer.counted(keys));
             quota.release(before - self.used_bytes());
         }
+
         self.store_quota(Some(quota));
         Ok(())
     }
@@ -97,8 +109,9 @@ impl<S: Storage> ApplyContext<'_, S> {
         quota
     }
 
-    /// Stores the quota, and hashes the change in usage so that divergence is detected at once
-    /// (S7). The usage itself depends on the pace of tombstone collection, and can't be hashed.
+    /// Stores the quota, and adds the change in usage to the state hash, so that learners which
+    /// count differently are detected at once. Hashing the total usage wouldn't work: it differs
+    /// between correct learners, because each collects tombstones at its own pace.
     fn store_quota(&mut self, quota: Option<Quota>) {
         let delta_bytes =
             quota.as_ref().map_or(0, |quota| quota.used_bytes().wrapping_sub(self.used_bytes()));

@@ -1,9 +1,13 @@
-//! Holes: ranges of the history that are reserved for the keys under a [range
+//! Holes: places in the history that are reserved for the deletes of the keys under a [range
 //! tombstone](crate::RangeDeleteStorage).
 //!
-//! Tombstone collection appends those entries late, but they belong to the slot of the delete, so
-//! that all learners have the same history (I23). The pages after a hole are deferred in memory
-//! until it is filled. Readers of other keys skip the hole.
+//! A large delete only hides its keys under a tombstone. Tombstone collection finds the individual
+//! keys later, at a different time on each learner. Their entries must still appear in the slot of
+//! the delete command, so that all learners have the same history (I23: an archive holds a single
+//! history). So the command opens a hole, and the collection fills it.
+//!
+//! The pages after a hole are *deferred*: they wait in memory until the hole is filled. Meanwhile,
+//! readers of other keys skip the hole.
 
 use std::collections::VecDeque;
 
@@ -16,7 +20,8 @@ use super::entry::{Change, HistoryEntry};
 use super::page::OpenPage;
 use super::{EntryOffset, History, HistoryPosition, Page, SeekTarget};
 
-/// The number of entries reserved for a hole until the real number is known.
+/// The number of entry indexes that a hole reserves in its slot, because the number of deleted keys
+/// isn't known yet.
 const PLACEHOLDER_ENTRIES: u64 = 1 << 40;
 /// The number of pages in a [`KeySpan`].
 const SPAN_PAGES: Cap<usize> = Cap::size(8, 1..=3);
@@ -25,10 +30,11 @@ const SPAN_PAGES: Cap<usize> = Cap::size(8, 1..=3);
 pub(super) struct Holes {
     /// The open holes, oldest first. Only the oldest is being filled.
     open: VecDeque<Hole>,
-    /// The pages after the first hole, and their bytes.
+    /// The closed pages after the first hole. `deferred_bytes` is their total size.
     deferred: VecDeque<Page>,
     deferred_bytes: u64,
-    /// The spans of filled holes, in order. They are lost at a restart, which only costs time.
+    /// The spans of filled holes, in order. They aren't saved to disk, so after a restart readers
+    /// can't skip these pages, and are merely slower.
     spans: VecDeque<KeySpan>,
 }
 
@@ -37,12 +43,12 @@ struct Hole {
     keys: KeyRange,
     from: HistoryPosition,
     filling: OpenPage,
-    /// The current span: where it begins, its first key, and its number of pages so far.
+    /// The span that is being filled: its start, its first key, and its number of pages so far.
     span: (EntryOffset, Bytes, usize),
 }
 
-/// Consecutive pages of a filled hole, with their key range. One revision may have gigabytes, so
-/// readers skip the spans that they don't need.
+/// A few consecutive pages of a filled hole, with the range of their keys. The deletes of one
+/// revision may take gigabytes, so a reader uses the ranges to skip the pages that it doesn't need.
 #[derive(Clone, Debug)]
 pub(super) struct KeySpan {
     pub(super) from: EntryOffset,
@@ -69,8 +75,9 @@ impl Holes {
         self.deferred.push_back(page);
     }
 
-    /// If `start` lies after the first hole, returns its deferred page, or `Some(None)` for the
-    /// open page.
+    /// Finds the deferred page that contains `start`. Returns `None` if there is no hole, or if
+    /// `start` comes before the unstored part of the first hole. Returns `Some(None)` if `start`
+    /// comes after all deferred pages, in the page that is being written.
     pub(super) fn deferred_page(&self, start: SeekTarget) -> Option<Option<&Page>> {
         let is_deferred = start.is_at_or_after(self.open.front()?.filling.from);
         is_deferred.then(|| {
@@ -85,11 +92,13 @@ impl Holes {
 }
 
 impl History {
-    /// Reserves a hole for further deletes within `keys`, at the revision of the last change.
+    /// Reserves a hole at the end of the history, for deletes within `keys`. The deletes will have
+    /// the same revision as the last appended change.
     pub(crate) fn open_hole(&mut self, keys: KeyRange) {
         self.close_page(0);
         let (from, forgotten) = (self.end_position(), self.retained_after());
         self.holes.spans.retain(|span| span.revision > forgotten);
+
         let span = (from.spot, keys.first.clone(), 0);
         self.holes.open.push_back(Hole { keys, from, filling: OpenPage::new(from), span });
         self.open =
@@ -103,6 +112,7 @@ impl History {
         if hole.filling.body.len() < self.page_bytes {
             return;
         }
+
         let page = hole.filling.close(self.resume);
         hole.filling.body.reserve(self.page_bytes + self.page_bytes / 8);
         hole.span.2 += 1;
@@ -119,12 +129,15 @@ impl History {
         self.store_page(page);
     }
 
-    /// Closes the oldest hole, renumbers the later entries of its slot, and stores the pages that
-    /// waited for it.
+    /// Closes the oldest hole, renumbers the later entries of its slot, and stores the deferred
+    /// pages up to the next hole.
     pub(crate) fn close_hole(&mut self) {
         self.close_page(0);
         let Hole { from, mut filling, .. } =
             self.holes.open.pop_front().expect("each range tombstone has a hole");
+
+        // The later entries of the hole's slot were numbered as if the hole had
+        // `PLACEHOLDER_ENTRIES` entries. Subtract the number that it didn't use.
         let unused = PLACEHOLDER_ENTRIES - (filling.to.spot.1 - from.spot.1);
         let pages =
             self.holes.deferred.iter_mut().flat_map(|it| [&mut it.head.from.spot, &mut it.head.to.spot]);
@@ -133,6 +146,7 @@ impl History {
         });
         let later = pages.chain(holes).chain([&mut self.open.from.spot, &mut self.open.to.spot]);
         later.filter(|spot| spot.0 == from.spot.0).for_each(|spot| spot.1 -= unused);
+
         self.store_page(filling.close(self.resume));
         let next = self.holes.open.front().map_or(self.end_position(), |hole| hole.from).spot;
         while self.holes.deferred.front().is_some_and(|page| page.head.to.spot <= next)
@@ -143,12 +157,13 @@ impl History {
         }
     }
 
-    /// Whether deletes within `keys` after this revision have not been appended yet.
+    /// Whether an unfilled hole may hide deletes of `keys` that are later than the revision
+    /// `after`.
     pub fn has_pending_deletes(&self, keys: &KeyRange, after: Revision) -> bool {
         self.holes.open.iter().any(|hole| hole.from.revision > after && overlaps(&hole.keys, keys))
     }
 
-    /// Bytes of later changes that wait in memory until holes are filled.
+    /// The bytes of later changes that wait in memory until the holes before them are filled.
     #[inline]
     pub fn deferred_bytes(&self) -> u64 {
         self.holes.deferred_bytes

@@ -1,9 +1,12 @@
-//! How the history records that the limit of a value was raised, so that each moment of an archive
-//! is restored with its own limit (I23).
+//! The history entry which records that the maximum size of a value was raised. With this entry, a
+//! point-in-time restore from an archive gets the limit that was in effect at that point (I23:
+//! every moment in an archive can be restored).
 //!
-//! The kinds of entries are frozen, since archivers of earlier releases read the pages. So a raise
-//! is written as the end of a lease that doesn't exist, which changes nothing for them. The high
-//! half of that id is a mark, and the low half is the limit.
+//! A new kind of entry can't be added, because earlier releases must be able to read the history in
+//! order to archive it. So the new limit is disguised as the end of a lease that doesn't exist,
+//! which those releases ignore. The high 32 bits of the lease id are a marker, and the low 32 bits
+//! are the limit. For example, a limit of 4 MiB is written as the end of lease
+//! `0xf100_0000_0040_0000`.
 
 use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
@@ -12,22 +15,25 @@ use synod_protocol::LeaseId;
 
 use super::entry::HistoryEntry;
 
-/// Clients choose the ids of their leases. There are more marks than a cluster has leases.
+/// The possible markers. One marker wouldn't be enough: clients choose their lease ids, so a real
+/// lease could have the resulting id. There are more markers than a cluster can have leases, so one
+/// of them always gives an unused id.
 const MARKS: RangeInclusive<u64> = 0xf100_0000..=0xf1ff_ffff;
 
-/// From here on, values may have so many bytes.
+/// Records that the maximum size of a value was raised to `value_bytes`.
 pub(crate) struct RaisedLimit {
     pub(crate) value_bytes: u64,
 }
 
 impl RaisedLimit {
-    /// Its entry, in a state in which these leases exist.
+    /// Encodes the limit as a history entry, with a lease id for which `exists` is false.
     pub(crate) fn to_entry(&self, exists: impl Fn(LeaseId) -> bool) -> HistoryEntry<'static> {
         let mut ids = MARKS.filter_map(|mark| NonZeroU64::new(mark << 32 | self.value_bytes)).map(LeaseId);
         HistoryEntry::Ended(ids.find(|id| !exists(*id)).expect("there are more marks than leases"))
     }
 
-    /// What the end of a lease that didn't exist stands for.
+    /// Decodes the limit from an entry that ends a nonexistent lease. Returns `None` if the lease
+    /// id has no marker.
     pub(super) fn of_unknown_lease(LeaseId(id): LeaseId) -> Option<RaisedLimit> {
         let value_bytes = id.get() & u64::from(u32::MAX);
         MARKS.contains(&(id.get() >> 32)).then_some(RaisedLimit { value_bytes })

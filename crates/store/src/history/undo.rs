@@ -1,9 +1,12 @@
-//! Reads at an older revision: the current keys, with each key's first change since then undone
-//! (D14).
+//! Reads keys as they were at an older revision (D14: a list shows all keys as they were at one
+//! moment). If a key has changed since that revision, its first later change holds the record that
+//! the key had then. This module finds those old records, and the caller substitutes them for the
+//! current ones.
 //!
-//! The index's runs are merged by key, as in an LSM tree, but the oldest change wins. A request
-//! does bounded work and leaves no state behind: the client continues by pagination. Values are
-//! read separately, once the caller knows which of them fit its page.
+//! The history's index consists of *runs*, each of which lists the changes of a stretch of the
+//! history by key. The runs are merged as in an LSM tree, except that each key's oldest change
+//! wins. A request does bounded work and leaves no state behind: the client continues by
+//! pagination. Values are read separately, once the caller knows which of them fit into its reply.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -21,30 +24,34 @@ use super::{History, HistoryEntry, HistoryReadError, SeekTarget};
 
 /// The maximum number of keys in one result.
 const MAX_PAGE_KEYS: Cap<usize> = Cap::size(2_000, 1..=4);
-/// If no more pages than this have the changes since a revision, they are scanned.
+/// If the changes since a revision fill at most this many pages, those pages are scanned without
+/// the index.
 const SCANNED_PAGES: Cap<usize> = Cap::size(2, 0..=3);
 
-/// What a read at an older revision needs.
+/// The parameters of a read at an older revision.
 #[derive(Clone, Copy, Debug)]
 pub struct UndoRequest<'a> {
     /// The keys to read.
     pub keys: &'a KeyRange,
-    /// The revision. It may be compacted: only the caller knows who may still read it (D9).
+    /// The revision at which to read. A compacted revision isn't refused here. The caller must
+    /// refuse it (rule D9), because only the caller knows which clients may still read that
+    /// revision.
     pub revision: Revision,
-    /// A count needs only the keys that were created or deleted, and only whether they existed.
+    /// The kind of query. For a count, changes that only overwrite a key are ignored, and the
+    /// result shows only whether each key existed.
     pub want: QueryKind,
-    /// The result may end after this many keys that existed at the revision.
+    /// The result may end once it has this many keys that existed at the revision.
     pub limit: u64,
-    /// About how many bytes may be read.
+    /// The approximate limit on the bytes read.
     pub max_bytes: u64,
 }
 
 /// A record as it was at an older revision.
 #[derive(Clone, Debug)]
 pub struct OldRecord {
-    /// The record. Its value is empty if it has a location.
+    /// The record. Its value is empty if `location` is set.
     pub record: Record,
-    /// Where the history has the value.
+    /// The location of the value in the history, if the value hasn't been read yet.
     pub location: Option<ValueLocation>,
 }
 
@@ -58,8 +65,9 @@ pub struct ChangedKeys {
 }
 
 impl IndexReader<'_> {
-    /// Returns the first keys of a range that have changed since a revision. Returns `None` if this
-    /// call has only extended the index; the caller then asks again.
+    /// Finds the keys in a range that have changed since a revision, and returns the first of them
+    /// in key order, with their old records. Returns `None` if this call has spent its budget on
+    /// building missing parts of the index. The caller should then call again.
     pub fn undo(self, request: UndoRequest<'_>) -> Result<Option<ChangedKeys>, HistoryReadError> {
         let UndoRequest { keys, revision, max_bytes, .. } = request;
         let history = self.history;
@@ -71,7 +79,8 @@ impl IndexReader<'_> {
         }
         history.check_no_pending_deletes(keys, revision)?;
 
-        // On a full disk the index can't grow, but retention keeps the history short.
+        // On a full disk, missing parts of the index can't be built, so scan instead. That is
+        // affordable because a full disk also keeps the history short.
         let is_stuck = history.store.as_ref().is_some_and(|store| store.is_index_stuck());
         if self.is_within_pages(revision, SCANNED_PAGES.get()) || is_stuck && !self.covers(revision) {
             return self.undo_scanned(request, SeekTarget::After(revision), ChangedKeys::default()).map(Some);
@@ -80,7 +89,8 @@ impl IndexReader<'_> {
         let Coverage { mut runs, gap_after } = self.cover(keys, revision, max_bytes)?;
         runs.retain(|run| request.want != QueryKind::Count || !run.has_only_updates);
 
-        // Nothing after the first change of a single key matters, not even a gap.
+        // For a single key, only its first change matters. So search the runs oldest first, and
+        // return at the first hit, even if later parts of the index are missing.
         if keys.single().is_some() {
             for run in std::mem::take(&mut runs) {
                 let changed = self.undo_indexed(request, &[run])?;
@@ -150,7 +160,8 @@ impl IndexReader<'_> {
         Ok(ChangedKeys { records: records.into_iter().collect(), next })
     }
 
-    /// Adds the keys that have first changed from `start` on, without the index.
+    /// Scans the history from `start` on, without the index, and adds the changed keys that aren't
+    /// in the result yet.
     fn undo_scanned(
         self,
         UndoRequest { keys, revision, want, max_bytes, .. }: UndoRequest<'_>,
@@ -175,7 +186,9 @@ impl IndexReader<'_> {
                 let record = change.record_before().map(|record| OldRecord { record, location: None });
                 records.insert(Bytes::copy_from_slice(change.key), record);
 
-                // Many megabytes may wait behind a hole (I14).
+                // Drop the highest keys to keep the result's memory bounded (rule I14). This scan
+                // may cover many megabytes, because pages that wait for a large range delete to be
+                // completed aren't indexed.
                 while (records.len() > MAX_PAGE_KEYS.get() || bytes > max_bytes && records.len() > 1)
                     && let Some((key, dropped)) = records.pop_last()
                 {
@@ -197,7 +210,7 @@ fn record_before(entry: RawEntry<'_>) -> Option<OldRecord> {
     })
 }
 
-/// Keys that have changed since a revision, as they were at it.
+/// The keys that have changed since a revision, with their records at that revision.
 #[derive(Clone, Debug, Default)]
 pub struct UndoRecords {
     /// The records at that revision. `None` for a key that didn't exist then.
@@ -206,15 +219,16 @@ pub struct UndoRecords {
     pub next: Option<Bytes>,
 }
 
-/// Reads keys as they were at an older revision, a slice at a time.
+/// Reads keys as they were at an older revision, with a limited amount of work per call.
 #[derive(Clone, Debug, Default)]
 pub struct UndoScans {
     _private: (),
 }
 
 impl UndoScans {
-    /// Returns the first keys of a range that have changed since `revision`. Reads about
-    /// `slice_bytes`. Returns `None` if there is more to read; the caller then asks again.
+    /// Finds the keys in a range that have changed since `revision`, and returns the first of them
+    /// in key order, with their old records. Reads about `slice_bytes`. Returns `None` if more must
+    /// be read before there is a result. The caller should then call again.
     pub fn undo(
         &mut self,
         history: &History,
@@ -227,7 +241,7 @@ impl UndoScans {
     }
 
     /// Like [`UndoScans::undo`], but the values in the records may be empty. Counts and lists of
-    /// keys need none.
+    /// keys don't need values.
     pub fn undo_keys(
         &mut self,
         history: &History,
@@ -239,7 +253,7 @@ impl UndoScans {
         read_records(history, UndoRequest { keys, revision, want, limit: u64::MAX, max_bytes: slice_bytes })
     }
 
-    /// Returns whether anything is cached, which is never the case: the history owns its index.
+    /// Does nothing and returns `false`, because this type caches nothing that could be evicted.
     pub fn evict_idle(&mut self) -> bool {
         false
     }

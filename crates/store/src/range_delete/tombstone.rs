@@ -1,5 +1,5 @@
-//! A range tombstone, and the snapshot filter that hides the records which an engine still has
-//! under one.
+//! A range tombstone marks many keys as deleted before the storage engine has removed them. This
+//! file defines the tombstone, and a wrapper for an engine's snapshot that hides those keys.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -19,15 +19,15 @@ const LOOKUP_BYTES: usize = 2 << 10;
 /// A seek costs about as much as stepping over this many hidden keys.
 const SEEK_KEYS: u64 = 32;
 
-/// Hides the records that one step of a command has removed.
+/// Hides the keys that one range delete, or the end of one lease, has deleted.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct RangeTombstone {
     pub(super) keys: KeyRange,
     /// If set, only the keys that were attached to this lease are deleted.
     pub(super) lease: Option<LeaseId>,
-    /// The command's revision. Later records aren't hidden.
+    /// The command's revision. Records that were written at this revision or later aren't hidden.
     pub(super) revision: Revision,
-    /// The leases before the step.
+    /// The lease table as it was before the delete.
     pub(super) leases: Leases,
 }
 
@@ -63,22 +63,23 @@ impl RangeTombstone {
         visit: &mut dyn FnMut(&[u8], RecordRef<'_>),
     ) -> Option<Bytes> {
         let (mut bytes, mut last) = (0, None);
-        let mut pass = |key: &[u8], record: Option<RecordRef<'_>>, more_bytes: usize| {
+        let mut on_key = |key: &[u8], record: Option<RecordRef<'_>>, more_bytes: usize| {
             if let Some(record) = record.filter(|record| self.hides(key, record.stamp.modified)) {
                 visit(key, record);
             }
             bytes += (more_bytes + key.len() + record.map_or(0, |record| record.value.len())) as u64;
             stop_if(bytes >= max_bytes, key, &mut last)
         };
+
         let stopped_at = match self.lease {
             None => {
                 snapshot.slice(Bound::Included(first), self.keys.end.as_deref(), max_bytes, |key, record| {
-                    pass(key, Some(record), KEY_BYTES)
+                    on_key(key, Some(record), KEY_BYTES)
                 })
             }
             Some(lease) => {
                 let look_up =
-                    |key: &Bytes| pass(key, snapshot.get(key).as_ref().map(RecordRef::of), LOOKUP_BYTES);
+                    |key: &Bytes| on_key(key, snapshot.get(key).as_ref().map(RecordRef::of), LOOKUP_BYTES);
                 let _stopped = self.leases.keys_of(lease, first.clone()).try_for_each(look_up);
                 None
             }
@@ -87,7 +88,8 @@ impl RangeTombstone {
     }
 }
 
-/// Stops a scan after `key` if `is_enough`, and then stores that key in `last`.
+/// If `is_enough`, stops the scan after `key` and stores that key in `last`. Otherwise clears
+/// `last`.
 fn stop_if(is_enough: bool, key: &[u8], last: &mut Option<Bytes>) -> ControlFlow<()> {
     *last = is_enough.then(|| Bytes::copy_from_slice(key));
     if is_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -135,6 +137,7 @@ impl<T: Snapshot> Snapshot for FilteredSnapshot<T> {
                 if empty.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
 
+            // If the scan stopped in a range that is known to be empty, continue after that range.
             let Some(empty) = empty else { return stopped_at.or(last) };
             from = Bound::Included(empty.end.as_deref().filter(|next| end.is_none_or(|end| *next < end))?);
             hidden_bytes += LOOKUP_BYTES as u64;
@@ -183,7 +186,8 @@ impl<T: Clone> FilteredSnapshot<T> {
         FilteredSnapshot { inner, tombstones, empty_ranges, len }
     }
 
-    /// The engine's own snapshot. All tombstones must have been collected.
+    /// The engine's snapshot without the filter. Panics if there are tombstones, because that
+    /// snapshot could then contain deleted keys.
     pub(crate) fn unfiltered(&self) -> &T {
         assert!(self.tombstones.is_empty(), "I10: a snapshot would have keys that are gone");
         &self.inner

@@ -1,4 +1,5 @@
-//! The commands that act on a running supervisor.
+//! The subcommands that control a running supervisor, such as `ps`, `kill` and `down`. This file
+//! defines their flags, sends their requests to the supervisor, and prints the replies.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -13,14 +14,14 @@ use tokio::time::{Instant, sleep};
 use super::logs::Logs;
 use super::lookup::{Lookup, WhichSupervisor};
 use super::request::{Request, Victim};
-use super::socket::{ask, peer};
+use super::socket::{peer_process, send_request};
 
-/// Time for a supervisor to exit after `down`.
+/// How long `down` waits for the supervisor to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time between two checks whether it has exited.
+/// Time between two checks whether the supervisor has exited.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A command for the supervisor of `up` or `chaos`.
+/// A command for a supervisor that was started with `up` or `chaos`.
 #[doc(hidden)]
 #[derive(Debug, Subcommand)]
 #[non_exhaustive]
@@ -125,10 +126,10 @@ pub struct Exec {
 }
 
 impl ControlCommand {
-    /// Has the running supervisor carry out the command, and prints its reply.
+    /// Sends the command to the running supervisor, and prints the reply.
     ///
     /// # Errors
-    /// If no supervisor or several are found, or the command is refused or fails.
+    /// If no supervisor is found, if several are found, or if the command is refused or fails.
     pub async fn run(self) -> Result<()> {
         let (request, supervisor) = match self {
             ControlCommand::Down(supervisor) => return down(&supervisor).await,
@@ -146,24 +147,26 @@ impl ControlCommand {
             ControlCommand::Wipe(it) => (Request::Wipe(it.victim()), it.supervisor),
             ControlCommand::Heal(supervisor) => (Request::Heal, supervisor),
         };
-        let reply = ask(supervisor.connect().await?, &request).await?;
+        let reply = send_request(supervisor.connect().await?, &request).await?;
         println!("{reply}");
         Ok(())
     }
 }
 
-/// Returns when the supervisor has exited, so that its ports and locks are free.
+/// Stops the supervisor, and waits until its process has exited, so that its ports and locks are
+/// free. If that process isn't visible in `/proc`, this returns without waiting.
 async fn down(supervisor: &WhichSupervisor) -> Result<()> {
     let stream = match supervisor.find().await? {
         Lookup::Running { stream, .. } => stream,
-        // A cleanup script may repeat the command.
+        // A missing supervisor is not an error, because a cleanup script may run `down` twice.
         Lookup::Absent { message, .. } => {
             eprintln!("{message}");
             return Ok(());
         }
     };
-    let process = peer(&stream);
-    let cluster = ask(stream, &Request::Down).await?;
+
+    let process = peer_process(&stream);
+    let cluster = send_request(stream, &Request::Down).await?;
 
     let deadline = Instant::now() + EXIT_TIMEOUT;
     while process.is_some_and(|process| process.is_alive()) {
@@ -175,9 +178,13 @@ async fn down(supervisor: &WhichSupervisor) -> Result<()> {
 }
 
 impl Exec {
-    /// Replaces this process with the command, which so keeps the process id that was placed.
+    /// Replaces this process with the user's command, as a client on the named member's side of any
+    /// network partition.
+    ///
+    /// The process first asks the supervisor to place it on that side. The supervisor remembers the
+    /// process id, which the `exec` system call preserves.
     async fn run(self) -> Result<()> {
-        let file = ask(self.supervisor.connect().await?, &Request::Place(self.beside)).await?;
+        let file = send_request(self.supervisor.connect().await?, &Request::Place(self.beside)).await?;
 
         let mut command = Command::new(&self.command[0]);
         command.args(&self.command[1..]).env("SYNOD_CLUSTER", file);

@@ -1,4 +1,9 @@
-//! Faults that damage a process's data, and the check that the cluster can recover from them.
+//! Support for the commands `corrupt` and `wipe`, which damage the data of an acceptor or learner.
+//! Before either command, this module checks that the cluster can recover from losing that data.
+//! For `corrupt`, it also flips a bit in a data file.
+//!
+//! A process detects the flipped bit in its next *scrub*, a background check of its files'
+//! checksums.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,12 +25,14 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a learner's first checkpoint, which a timer triggers.
 const FILE_TIMEOUT: Duration = Duration::from_secs(15);
 const FILE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The checksum of a journal segment's head. The rest of a segment may be preallocated space.
+/// The offset of the bit to flip in a journal segment (one file of an acceptor's log). This is the
+/// header's checksum. A later offset could be in preallocated space that is still unused.
 const SEGMENT_OFFSET: u64 = 72;
-/// Where that head has the number of the oldest segment that is still needed.
+/// The offset of a field in a segment's header: the number of the oldest segment that the journal
+/// still needs.
 const OLDEST_SEGMENT_OFFSET: u64 = 48;
 
-/// What the acceptors and learners that answer say about their data.
+/// The status and the scrub report of each member that answered.
 pub(super) struct Survey {
     members: Cluster,
     replies: BTreeMap<NodeId, (Status, ScrubReport)>,
@@ -49,22 +56,24 @@ struct Flip {
     node: NodeId,
     path: PathBuf,
     offset: u64,
-    /// The byte after the flip.
+    /// The value of the byte after the flip.
     byte: u8,
-    /// How many corrupt files the process had found before, if it answered.
+    /// The number of corrupt files that the process's scrubs had found before the flip. `None` if
+    /// the process didn't answer at that time.
     found_before: Option<u64>,
 }
 
 impl Flip {
-    /// Whether it is still in a file in use.
+    /// Whether the flipped bit is still on disk, in a file that the process uses.
     fn is_present(&self) -> bool {
         read_at(&self.path, self.offset) == Some([self.byte]) && is_dropped_segment(&self.path) != Some(true)
     }
 }
 
-/// A dropped segment keeps its name until it is recycled. Returns `None` outside of a journal.
+/// Whether `path` is a journal segment that log truncation has dropped. A dropped segment keeps its
+/// file name until it is recycled. Returns `None` if the file isn't in a journal's directory.
 fn is_dropped_segment(path: &Path) -> Option<bool> {
-    let segments = numbered(path.parent()?, "segment-");
+    let segments = numbered_entries(path.parent()?, "segment-");
     let (_, newest) = segments.last_key_value()?;
     let oldest = u64::from_le_bytes(read_at(newest, OLDEST_SEGMENT_OFFSET)?);
     Some(segments.range(..oldest).any(|(_, dropped)| dropped == path))
@@ -76,19 +85,23 @@ fn read_at<const N: usize>(path: &Path, offset: u64) -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// The corruption that this supervisor has caused. Its victims don't know of it until they scrub.
+/// The bits that this supervisor has flipped. A process reports no corruption until its next scrub,
+/// so without this list its data would be mistaken for intact.
 #[derive(Default)]
 pub(super) struct Corruptions(Vec<Flip>);
 
 impl Corruptions {
-    /// Whether `node` has a flip that its report doesn't cover yet. The files alone don't show
-    /// every repair, because a journal can drop a segment without writing a new head.
+    /// Whether `node` has a flipped bit that is still on disk, and that no scrub has found yet.
+    ///
+    /// Once a scrub has found the bit, the process's own report is trusted instead of the files.
+    /// The files don't show every repair, because a journal can drop the corrupt segment without
+    /// recording that in a new header.
     fn is_undetected(&self, node: NodeId, scrub: &ScrubReport) -> bool {
         let is_found = |flip: &Flip| flip.found_before.is_some_and(|before| scrub.found_total > before);
         self.0.iter().any(|flip| flip.node == node && flip.is_present() && !is_found(flip))
     }
 
-    /// Fails unless the other members can replace the data of `victim`.
+    /// Fails unless the other members can make up for the loss of `victim`'s data.
     pub(super) fn ensure_recoverable(&self, victim: NodeId, survey: &Survey) -> Result<()> {
         let mut intact = survey.replies.iter().filter_map(|(node, (status, scrub))| {
             let is_intact =
@@ -97,6 +110,8 @@ impl Corruptions {
         });
         let advice = "nothing was done; start or repair the others (`synod status`, `synod admin scrub`), or add --force";
 
+        // If the victim is an acceptor, the intact acceptors must still form a quorum for both
+        // phases.
         if matches!(victim, NodeId::Acceptor(_)) {
             let needed = survey.members.quorums.phase1().max(survey.members.quorums.phase2());
             let voters = intact.filter(|status| matches!(status, Status::Acceptor(_))).count();
@@ -107,7 +122,8 @@ impl Corruptions {
             return Ok(());
         }
 
-        // Another learner must be able to continue from its own disk and the acceptors' log.
+        // If the victim is a learner, another learner must be able to recover all keys after a
+        // crash. So the acceptors must still keep every slot after that learner's checkpoint.
         let floors = survey.replies.values().filter_map(|(status, _)| match status {
             Status::Acceptor(status) => Some(status.floor),
             Status::Proposer(_) | Status::Learner(_) => None,
@@ -122,7 +138,8 @@ impl Corruptions {
         Ok(())
     }
 
-    /// Flips a bit that a checksum covers, and says what follows.
+    /// Flips a bit at `target`. Returns text for the user that says where the bit is, and what will
+    /// happen next.
     pub(super) fn corrupt(
         &mut self,
         node: NodeId,
@@ -131,7 +148,8 @@ impl Corruptions {
         is_down: bool,
     ) -> Result<String> {
         let Target { path, offset, repair } = target;
-        // A second flip would undo the first.
+        // Leave the file alone if it is already corrupt, because a second flip would undo the
+        // first.
         if !self.0.iter().any(|flip| flip.path == path && flip.is_present()) {
             let byte = flip_bit(&path, offset).with_context(|| format!("can't change {}", path.display()))?;
             self.0.retain(Flip::is_present);
@@ -164,15 +182,16 @@ fn flip_bit(path: &Path, offset: u64) -> std::io::Result<u8> {
     Ok(byte[0])
 }
 
-/// A byte that a process relies on.
+/// The byte to corrupt. A checksum covers it, and it is in a file that the process uses.
 pub(super) struct Target {
     path: PathBuf,
     offset: u64,
-    /// How the process repairs it.
+    /// A phrase for the user that describes how the process repairs the corruption.
     repair: &'static str,
 }
 
 impl Target {
+    /// Waits until the data `directory` of `node` contains a file that can be corrupted.
     pub(super) async fn wait_for(node: NodeId, directory: &Path) -> Result<Target> {
         let deadline = Instant::now() + FILE_TIMEOUT;
         loop {
@@ -188,28 +207,34 @@ impl Target {
     }
 
     fn find(directory: &Path) -> Option<Target> {
-        // Older segments may only be waiting to be recycled.
-        if let Some((_, path)) = numbered(directory, "segment-").pop_last() {
+        // For an acceptor, use the newest segment. Older ones may only be waiting to be recycled.
+        if let Some((_, path)) = numbered_entries(directory, "segment-").pop_last() {
             let repair =
                 "keeps voting, and has log truncation drop that segment; it can't restart until then";
             return Some(Target { path, offset: SEGMENT_OFFSET, repair });
         }
 
-        // A newer store or table may be unfinished, and a newer checkpoint is soon replaced.
-        let ((_, path), repair) = match numbered(directory, "store-").pop_first() {
-            Some((_, store)) => {
-                (numbered(&store.join("tables"), "").pop_first()?, "fetches the state from another learner")
-            }
-            None => (numbered(directory, "checkpoint-").pop_first()?, "rewrites its checkpoint from memory"),
+        // For a learner with the disk storage engine, use the oldest table file of the oldest
+        // store, because newer ones may be unfinished. For any other learner, use the oldest
+        // checkpoint, because a newer checkpoint is soon replaced.
+        let ((_, path), repair) = match numbered_entries(directory, "store-").pop_first() {
+            Some((_, store)) => (
+                numbered_entries(&store.join("tables"), "").pop_first()?,
+                "fetches the state from another learner",
+            ),
+            None => (
+                numbered_entries(directory, "checkpoint-").pop_first()?,
+                "rewrites its checkpoint from memory",
+            ),
         };
         let offset = path.metadata().ok()?.len().checked_sub(1)? / 2;
         Some(Target { path, offset, repair })
     }
 }
 
-/// The entries whose names are `prefix` and a number. Decimal numbers keep their order if they are
-/// read as hexadecimal.
-fn numbered(directory: &Path, prefix: &str) -> BTreeMap<u64, PathBuf> {
+/// The entries of `directory` whose names consist of `prefix` and a number, ordered by that number.
+/// All numbers are parsed as hexadecimal, which also preserves the order of decimal numbers.
+fn numbered_entries(directory: &Path, prefix: &str) -> BTreeMap<u64, PathBuf> {
     let entries = directory.read_dir().into_iter().flatten().flatten();
     let number = |name: &str| u64::from_str_radix(name.strip_prefix(prefix)?, 16).ok();
     entries.filter_map(|entry| Some((number(entry.file_name().to_str()?)?, entry.path()))).collect()

@@ -1,5 +1,12 @@
-//! Carries out the user's requests with the torture's faults, one request at a time. All names are
-//! checked before anything is done, and a request may be repeated.
+//! Executes control requests, such as `kill a1` or `cut p1`, inside the running supervisor.
+//! Processes are killed and paused with the same fault types that the torture test uses.
+//!
+//! Requests that inject or undo a fault run one at a time. A request validates all process names
+//! before it acts on any process. The user may safely repeat a request.
+//!
+//! A supervisor that was started with `chaos` also kills random processes by itself, and restarts
+//! them soon afterwards. A process that the user has killed or paused has a *hold* instead, which
+//! keeps it in that state until the user undoes it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,20 +28,22 @@ use crate::network::{Guests, Partition};
 use crate::supervision::{ClusterState, Hold, MemberTracker, Supervisor, Tolerance, serves};
 use crate::timeline::Notice;
 
-/// Time that the name `leader` waits for an election.
+/// How long to wait for a leader to be elected, when the user has typed the name `leader`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for a process to answer after its start, or to stop after SIGSTOP.
+/// How long a process may take to answer after it was started, or to stop after SIGSTOP.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time that a fault by hand waits for the victims of chaos to answer again.
+/// How long a user's request waits for the processes that `chaos` has killed, after restarting
+/// them.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time that `ps` waits for the formation, before it shows a cluster that isn't formed.
+/// How long `ps` waits for the cluster to be formed, before it shows the unformed cluster.
 const PS_FORMATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time that a fault waits for the formation, which needs every acceptor.
+/// How long a request that injects or undoes a fault waits for the cluster to be formed. Formation
+/// needs every acceptor.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Acts on a supervised cluster for its user.
+/// Executes the user's control requests on a supervised cluster.
 pub(crate) struct Executor<'a> {
     supervisor: &'a Supervisor,
     local: &'a LocalCluster,
@@ -42,8 +51,10 @@ pub(crate) struct Executor<'a> {
     has_relays: bool,
     guests: Guests,
     is_formed: watch::Sender<bool>,
+    /// Notified when the user runs `down`.
     down: Notify,
-    turn: Mutex<()>,
+    /// Held while a request injects or undoes a fault, so that these requests don't overlap.
+    fault_lock: Mutex<()>,
     corruptions: Mutex<Corruptions>,
 }
 
@@ -63,24 +74,25 @@ impl<'a> Executor<'a> {
             guests,
             is_formed: watch::Sender::new(false),
             down: Notify::new(),
-            turn: Mutex::new(()),
+            fault_lock: Mutex::new(()),
             corruptions: Mutex::default(),
         }
     }
 
-    /// Admits the requests that need a formed cluster.
+    /// Unblocks the requests that wait for the cluster to be formed.
     pub(crate) fn on_formed(&self) {
         self.is_formed.send_replace(true);
     }
 
-    /// Completes when the user asks for `down`.
+    /// Completes when the user runs `down`.
     pub(crate) async fn down_requested(&self) {
         self.down.notified().await;
     }
 
-    /// Carries out the request of the process `sender`, and returns the reply.
+    /// Executes `request`, and returns the text of the reply. `sender` is the process that sent the
+    /// request, if it is visible in `/proc`.
     pub(super) async fn execute(&self, request: Request, sender: Option<ProcessStat>) -> Result<String> {
-        let _turn = self.prepare(&request).await?;
+        let _fault_lock = self.prepare(&request).await?;
         let cluster = format!("cluster {:?} in {}", self.local.cluster.name, self.local.data_dir.display());
 
         let mut details = String::new();
@@ -130,7 +142,9 @@ impl<'a> Executor<'a> {
             Request::Heal => self.heal(),
         };
 
-        // The assessment would count a corrupt copy that no scrub has found yet.
+        // Add to the reply how many more failures the cluster tolerates. After `corrupt`, leave
+        // that number out. It would be too high, because the corrupt data counts as intact until
+        // the process has detected the corruption.
         let what = if matches!(request, Request::Corrupt(_)) {
             done
         } else {
@@ -141,14 +155,15 @@ impl<'a> Executor<'a> {
         Ok(format!("{what} ({cluster}){details}"))
     }
 
-    /// Waits until `request` can be carried out. A fault holds the returned lock meanwhile.
+    /// Waits until `request` can be executed. If the request injects or undoes a fault, this also
+    /// acquires `fault_lock`. The caller must keep the returned guard until the request is done.
     async fn prepare(&self, request: &Request) -> Result<Option<MutexGuard<'_, ()>>> {
         let is_formed_within = async |limit| {
             timeout(limit, self.is_formed.subscribe().wait_for(|is_formed| *is_formed)).await.is_ok()
         };
-        let turn = match request {
+        let fault_lock = match request {
             Request::Down | Request::Place(_) => return Ok(None),
-            // `ps` changes nothing, and so doesn't wait for a slow start.
+            // `ps` changes nothing, so it goes ahead even if the cluster is slow to form.
             Request::Ps | Request::PsJson => {
                 is_formed_within(PS_FORMATION_TIMEOUT).await;
                 None
@@ -158,22 +173,27 @@ impl<'a> Executor<'a> {
                     is_formed_within(FORMATION_TIMEOUT).await,
                     "the cluster isn't formed yet; nothing was done; see `ps` and `logs`"
                 );
-                Some(self.turn.lock().await)
+                Some(self.fault_lock.lock().await)
             }
         };
+
         self.members.refresh().await;
         self.supervisor.wait_for(|state| state.has_polled_all().then_some(())).await;
 
-        // What the user is told would be untrue a moment later, when chaos brings its victims back.
+        // Restart the processes that `chaos` has killed. Otherwise the reply would count them as
+        // down when it says how many more failures the cluster tolerates. That would be wrong a
+        // moment later, when `chaos` restarts them.
         if matches!(
             request,
             Request::Kill(_) | Request::Pause(_) | Request::Cut(_) | Request::Corrupt(_) | Request::Wipe(_)
         ) {
             self.end_random_kills().await;
         }
-        Ok(turn)
+        Ok(fault_lock)
     }
 
+    /// Implements `exec`: places the process `sender` on the same side of every network partition
+    /// as the member `name`. Returns the path of the cluster file.
     async fn place(&self, name: &str, sender: Option<ProcessStat>) -> Result<String> {
         let [node] = self.resolve(&[name.into()]).await?[..] else {
             bail!("name one process; nothing was done")
@@ -183,13 +203,15 @@ impl<'a> Executor<'a> {
         Ok(self.supervisor.state().cluster_file().display().to_string())
     }
 
+    /// The groups of members that can reach each other under the current partition.
     fn sides(&self) -> BTreeSet<Vec<NodeId>> {
         let state = self.supervisor.state();
         let members = Vec::from_iter(state.members().nodes().map(|(node, _)| node));
         state.partition().borrow().sides(&members)
     }
 
-    /// A line for each side, with the command that places a client there.
+    /// Formats one line for each side of the partition. The line shows how to run a client on that
+    /// side.
     fn describe_sides(&self) -> String {
         let exec = format!("synod-supervisor exec --data-dir {}", self.local.data_dir.display());
         let line =
@@ -197,8 +219,12 @@ impl<'a> Executor<'a> {
         self.sides().iter().map(line).collect()
     }
 
-    /// Replaces the name `all` with the supervised members, except those that the command would
-    /// refuse. If it would refuse them all, they stay, so that the user learns why.
+    /// Replaces the name `all` in the user's arguments (`typed`) with the names of the members that
+    /// this supervisor runs.
+    ///
+    /// `is_unfit` tells which members the command would refuse, and those are left out. For
+    /// example, `pause all` skips a killed process. If every member is unfit, none is left out, so
+    /// that the user sees the reason for the refusal.
     fn expand_all(&self, typed: &[String], is_unfit: fn(&ClusterState, NodeId) -> bool) -> Vec<String> {
         let state = self.supervisor.state();
         let mut all = Vec::from_iter(state.fleet.nodes().filter(|node| state.is_supervised(*node)));
@@ -216,7 +242,9 @@ impl<'a> Executor<'a> {
         typed.iter().flat_map(expand).collect()
     }
 
-    /// Says which of `nodes` a command is about to change, and which of them it leaves as they are.
+    /// Builds a reply such as "a1 is killed; a2 is down already". Call this before the command
+    /// acts. The nodes for which `changes` is true get the text `done` ("killed"), and the rest get
+    /// the text `otherwise` ("down already").
     fn describe(
         &self,
         nodes: &[NodeId],
@@ -231,7 +259,7 @@ impl<'a> Executor<'a> {
         Vec::from_iter(groups.map(|(group, what)| format!("{} {what}", names_with_verb(&group)))).join("; ")
     }
 
-    /// Starts what chaos has killed, and waits for it.
+    /// Restarts the processes that `chaos` has killed, and waits briefly for them to answer.
     async fn end_random_kills(&self) {
         let is_victim = |state: &ClusterState, node| {
             state.is_supervised(node)
@@ -245,12 +273,16 @@ impl<'a> Executor<'a> {
         };
         victims.iter().for_each(|node| self.supervisor.restart(*node));
 
-        // One that doesn't come back is counted as down, and must not hold up the user's fault.
+        // A process that doesn't answer in time counts as down. It must not delay the user's fault
+        // any further.
         let _ = timeout(RETURN_TIMEOUT, self.wait_for_answers(&victims)).await;
     }
 
-    /// For a command that undoes `hold`, `leader` names the proposers that are held so: by then
-    /// another one leads.
+    /// Resolves the names for a command that undoes `hold`, such as `start` or `resume`.
+    ///
+    /// After `kill leader`, another proposer leads, but `start leader` should start the proposer
+    /// that was killed. So if any proposers have this hold, the name `leader` refers to those
+    /// proposers.
     async fn resolve_held(&self, typed: &[String], hold: Hold) -> Result<Vec<NodeId>> {
         let held = {
             let fleet = &self.supervisor.state().fleet;
@@ -265,7 +297,8 @@ impl<'a> Executor<'a> {
         self.resolve(&typed).await
     }
 
-    /// The supervisor's processes with these names.
+    /// Resolves the names that the user has typed. Fails unless each of them names a process of
+    /// this supervisor.
     async fn resolve(&self, typed: &[String]) -> Result<Vec<NodeId>> {
         let typed = self.expand_all(typed, |_, _| false);
         let own = Vec::from_iter(self.supervisor.state().fleet.nodes());
@@ -273,7 +306,7 @@ impl<'a> Executor<'a> {
         let known = || members.nodes().map(|(node, _)| node).chain(own.iter().copied());
 
         let mut nodes = BTreeSet::new();
-        // `a1, a2` comes with an empty name in the middle.
+        // The arguments `a1, a2` are split into three names, of which the second is empty.
         for name in typed.iter().map(|name| name.trim()).filter(|name| !name.is_empty()) {
             let node = match name {
                 "leader" => self.leader().await?,
@@ -290,11 +323,13 @@ impl<'a> Executor<'a> {
             ensure!(own.contains(&node), "{node} wasn't started by this supervisor; nothing was done");
             nodes.insert(node);
         }
+
         ensure!(!nodes.is_empty(), "no process is named; nothing was done");
         Ok(nodes.into_iter().collect())
     }
 
-    /// The named process, if its data may be destroyed.
+    /// Resolves the name of the acceptor or learner whose data is to be destroyed. Without
+    /// `--force`, fails if the other members couldn't replace that data.
     async fn resolve_victim(&self, victim: &Victim) -> Result<NodeId> {
         let nodes = self.resolve(std::slice::from_ref(&victim.name)).await?;
         let [node @ (NodeId::Acceptor(_) | NodeId::Learner(_))] = nodes[..] else {
@@ -309,7 +344,8 @@ impl<'a> Executor<'a> {
         Ok(node)
     }
 
-    /// Restarts `node` with an empty directory, and says what follows.
+    /// Restarts `node` with an empty data directory. Returns text for the user that says what
+    /// happens next.
     async fn wipe(&self, node: NodeId) -> Result<String> {
         self.kill(&[node]).await;
         let directory = self.local.data_dir_of(node);
@@ -330,7 +366,9 @@ impl<'a> Executor<'a> {
         })
     }
 
-    /// Asks the proposers, because the last poll of an idle supervisor may be seconds old.
+    /// Finds the current leader by querying the proposers that aren't paused. The supervisor's
+    /// cached statuses may be seconds old, because it polls less often while the cluster is
+    /// healthy.
     async fn leader(&self) -> Result<NodeId> {
         let mut cluster = self.supervisor.state().members();
         cluster.proposers.retain(|id, _| !is_paused(&self.supervisor.state(), (*id).into()));
@@ -350,7 +388,7 @@ impl<'a> Executor<'a> {
     }
 
     async fn start(&self, nodes: &[NodeId]) -> Result<String> {
-        self.refuse(nodes, is_paused, "paused; nothing was done; use `resume` or `restart`")?;
+        self.refuse_if_any(nodes, is_paused, "paused; nothing was done; use `resume` or `restart`")?;
         let done = self.describe(nodes, |state, node| !state.fleet.is_up(node), "started", "up already");
 
         self.hold(nodes, None);
@@ -360,7 +398,8 @@ impl<'a> Executor<'a> {
         Ok(format!("{done}{}", self.caveats(nodes)))
     }
 
-    /// Why some of these processes are of no use, although they run.
+    /// Returns text to append to the reply if some of `nodes` run but can't serve, such as ", but
+    /// a1 has no vote".
     fn caveats(&self, nodes: &[NodeId]) -> String {
         let state = self.supervisor.state();
         let caveat = |node: &NodeId| match state.statuses.get(node) {
@@ -382,8 +421,9 @@ impl<'a> Executor<'a> {
     }
 
     async fn pause(&self, nodes: &[NodeId]) -> Result<String> {
-        self.refuse(nodes, stays_down, "down; nothing was done; use `start`")?;
-        // Chaos may have killed one a moment ago, which the user can't know.
+        self.refuse_if_any(nodes, stays_down, "down; nothing was done; use `start`")?;
+        // Only a running process can be paused, and `chaos` may have just killed one of `nodes`. So
+        // restart any that are down.
         Kill::new(self.supervisor, nodes.to_vec()).end().await;
         self.wait_for_all(nodes, |state, node| state.fleet.is_up(node)).await?;
 
@@ -395,7 +435,7 @@ impl<'a> Executor<'a> {
     }
 
     async fn resume(&self, nodes: &[NodeId]) -> Result<String> {
-        self.refuse(nodes, stays_down, "down; nothing was done; use `start`")?;
+        self.refuse_if_any(nodes, stays_down, "down; nothing was done; use `start`")?;
         let done = self.describe(nodes, is_paused, "resumed", "not paused");
 
         self.hold(nodes, None);
@@ -410,7 +450,7 @@ impl<'a> Executor<'a> {
             "a cut needs relays; nothing was done; run `down`, and start it again with --relays, which keeps the data"
         );
         let members = Vec::from_iter(self.supervisor.state().members().nodes().map(|(node, _)| node));
-        self.refuse(
+        self.refuse_if_any(
             &members,
             |state, node| !state.is_supervised(node),
             "not behind a relay, and would bridge the cut; nothing was done; start the supervisor with the file that `synod \
@@ -436,8 +476,9 @@ impl<'a> Executor<'a> {
         nodes.iter().for_each(|node| self.supervisor.set_hold(*node, hold));
     }
 
-    /// Fails with "a1 is `what`" if one of the nodes is unfit.
-    fn refuse(
+    /// Fails if `is_unfit` is true for any of `nodes`. The message names those nodes and ends with
+    /// `what`, as in "a1 is paused; nothing was done".
+    fn refuse_if_any(
         &self,
         nodes: &[NodeId],
         is_unfit: fn(&ClusterState, NodeId) -> bool,
@@ -449,6 +490,7 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
+    /// Waits until each of `nodes` answers status requests. Fails if a process doesn't start.
     async fn wait_for_answers(&self, nodes: &[NodeId]) -> Result<()> {
         for node in nodes {
             if self.supervisor.state().is_supervised(*node) {
@@ -459,7 +501,8 @@ impl<'a> Executor<'a> {
                 continue;
             }
 
-            // Only members are polled. This one waits to be added, or exits because it was removed.
+            // This process isn't a member, so the supervisor doesn't poll it. Query it directly. It
+            // is either waiting to be added to the cluster, or will exit because it was removed.
             let answer = self.local.wait_for("its answer", PROCESS_TIMEOUT, || self.local.status(*node));
             tokio::select! {
                 answer = answer => drop(answer?),
@@ -469,7 +512,8 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    /// Waits until `is_done` holds for all nodes at once, or one of them fails.
+    /// Waits until `is_done` is true for all `nodes` at the same time. Fails if one of them doesn't
+    /// start, or after `PROCESS_TIMEOUT`.
     async fn wait_for_all(&self, nodes: &[NodeId], is_done: fn(&ClusterState, NodeId) -> bool) -> Result<()> {
         let outcome =
             self.supervisor.wait_for(|state| match nodes.iter().find_map(|node| failure(state, *node)) {
@@ -490,6 +534,8 @@ fn is_paused(state: &ClusterState, node: NodeId) -> bool {
     state.fleet.hold(node) == Some(Hold::Paused)
 }
 
+/// Whether `node` is expected to stay down: either the user has killed it, or it has failed and a
+/// restart is unlikely to help.
 fn stays_down(state: &ClusterState, node: NodeId) -> bool {
     state.fleet.hold(node) == Some(Hold::Killed) || state.fleet.failure(node).is_some()
 }

@@ -1,5 +1,11 @@
-//! Finds the supervisor of the cluster that `synod` would use with the same flags, variables and
-//! working directory. It never falls back to another cluster, and never guesses among several.
+//! Finds the running supervisor to which a control command, such as `ps` or `kill`, is sent.
+//!
+//! A control command selects the same cluster as the `synod` client would, given the same flags,
+//! environment variables and working directory. The search never falls back to another cluster, and
+//! fails if several supervisors match.
+//!
+//! A running supervisor publishes a *registration*, which gives its cluster and its data directory.
+//! Its control socket is in that directory.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,7 +22,8 @@ use super::registration::{Registration, resolved};
 use super::socket::SocketPath;
 use crate::scenario::default_dirs;
 
-/// Time for a supervisor that is just starting, or whose socket was deleted, to listen.
+/// How long to keep searching. A supervisor needs some time to create its socket, both at its start
+/// and after the socket's file was deleted.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two searches.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -38,21 +45,22 @@ pub struct WhichSupervisor {
     only: Option<u16>,
 }
 
-/// The result of a search.
+/// The result of a search for a supervisor.
 pub(super) enum Lookup {
     Running {
         data_dir: PathBuf,
         stream: UnixStream,
     },
     Absent {
-        /// The data directories that an earlier supervisor of the cluster has left.
+        /// The data directories that earlier supervisors of the cluster have left behind.
         data_dirs: Vec<PathBuf>,
-        /// What was searched for, and what the user can do.
+        /// A message that says where the search looked, and what the user can do.
         message: String,
     },
 }
 
-/// Where a supervisor may listen. It prints as the flags that select it.
+/// A control socket at which a supervisor may be listening, identified by the values of
+/// `--data-dir` and `--only`. `Display` prints those flags.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     data_dir: PathBuf,
@@ -80,7 +88,8 @@ impl WhichSupervisor {
         }
     }
 
-    /// Whether a flag overrides the variables that name a cluster.
+    /// Whether the user has selected the cluster with a flag, which overrides the environment
+    /// variables.
     pub(super) fn has_flag(&self) -> bool {
         self.data_dir.is_some() || self.cluster.is_some() || self.endpoints.is_some()
     }
@@ -103,6 +112,8 @@ impl WhichSupervisor {
         }
     }
 
+    /// The cluster file or the endpoints that `synod` would use. `None` if `--data-dir` is given,
+    /// or if no cluster is found.
     fn source(&self) -> Result<Option<ClusterSource>> {
         if self.data_dir.is_some() {
             return Ok(None);
@@ -111,13 +122,15 @@ impl WhichSupervisor {
         Ok(named.or_else(|| local_cluster::find().map(ClusterSource::File)))
     }
 
+    /// The places where the supervisor of the selected cluster may be listening.
     fn candidates(&self, source: Option<&ClusterSource>) -> Result<BTreeSet<Candidate>> {
         let candidate = |directory: &PathBuf| Candidate { data_dir: resolved(directory), only: self.only };
         if let Some(directory) = &self.data_dir {
             return Ok([candidate(directory)].into());
         }
         let Some(source) = source else {
-            // `synod` finds no cluster here, so the only one in a default directory must be meant.
+            // `synod` finds no cluster here, so try all default data directories. The search
+            // succeeds if exactly one of them has a running supervisor.
             let entries =
                 default_parents()?.into_iter().flat_map(|parent| parent.read_dir()).flatten().flatten();
             return Ok(entries.map(|entry| candidate(&entry.path())).collect());
@@ -127,7 +140,9 @@ impl WhichSupervisor {
         let mut own = supervisors_of(source, &registered);
         own.retain(|supervisor| self.only.is_none() || supervisor.only == self.only);
         match source {
-            // A supervisor isn't registered if it has stopped, or belongs to an earlier release.
+            // No registration matches. The supervisor may have stopped, or may belong to an earlier
+            // release that doesn't register. So try the default data directories for this cluster
+            // file, except those that belong to a registered supervisor.
             ClusterSource::File(file) if own.is_empty() => {
                 let is_unclaimed =
                     |it: &Candidate| registered.iter().all(|other| other.data_dir != it.data_dir);
@@ -139,6 +154,8 @@ impl WhichSupervisor {
         }
     }
 
+    /// The message for a search that found no supervisor. It lists the supervisors that do run.
+    /// Fails if the selected cluster file can't be read.
     fn explain_absence(&self, source: Option<&ClusterSource>) -> Result<String> {
         let place = match (&self.data_dir, source) {
             (Some(directory), _) => format!("in {}", directory.display()),
@@ -163,7 +180,7 @@ impl WhichSupervisor {
     }
 }
 
-/// The supervisors whose daemons a client of `source` reaches.
+/// The registered supervisors whose daemons a client would reach if it used `source`.
 fn supervisors_of<'a>(source: &ClusterSource, all: &'a [Registration]) -> Vec<&'a Registration> {
     let select = |fits: &dyn Fn(&Registration) -> bool| Vec::from_iter(all.iter().filter(|it| fits(it)));
     let file = match source {
@@ -182,10 +199,13 @@ fn supervisors_of<'a>(source: &ClusterSource, all: &'a [Registration]) -> Vec<&'
         }
     }
 
-    // The file may have been edited or deleted since the start.
+    // No supervisor matches the file's content. The file may have been edited or deleted since the
+    // supervisor started, so match by the file's path instead.
     select(&|it| it.cluster_file == resolved(file))
 }
 
+/// Connects to the only candidate at which a supervisor listens. Returns `None` if there is no such
+/// candidate, and fails if there are several.
 async fn connect_to_one(candidates: &BTreeSet<Candidate>) -> Result<Option<Lookup>> {
     let mut running = Vec::new();
     let mut refusal = None;
@@ -210,9 +230,10 @@ async fn connect_to_one(candidates: &BTreeSet<Candidate>) -> Result<Option<Looku
     }
 }
 
-/// Where `up` may have put the data of this file's cluster without `--data-dir`.
+/// The data directories that `up` may have chosen by default for the cluster in `file`.
 fn default_directories(file: &Path) -> Result<Vec<PathBuf>> {
-    // A generated file is in its data directory, and its name says nothing.
+    // If `up` has generated the cluster file, the file is inside the data directory. Use that
+    // directory, whose name may differ from the cluster's name.
     if file.ends_with(local_cluster::FILE) && file.with_file_name("timeline.jsonl").exists() {
         return Ok(vec![file.with_file_name(".")]);
     }
@@ -221,8 +242,9 @@ fn default_directories(file: &Path) -> Result<Vec<PathBuf>> {
     Ok(default_parents()?.iter().map(|parent| parent.join(&cluster.name)).collect())
 }
 
-/// The directories that hold default data directories. The supervisor may be installed while this
-/// program is in a clone, or the reverse.
+/// The parents of all default data directories. The default depends on whether the supervisor was
+/// installed, or built in a clone of the repository. Both defaults are included, because the
+/// running supervisor may be a different executable than this one.
 fn default_parents() -> Result<Vec<PathBuf>> {
     let bases = [PathBuf::new()].into_iter().chain(local_cluster::surrounding_clone());
     let parents = bases.flat_map(|base| [base.join("target/synod"), base.join("synod-data")]);

@@ -1,4 +1,5 @@
-//! The control socket: a Unix socket in the data directory, which only its owner can use.
+//! The control socket, through which commands such as `ps` and `kill` reach a running supervisor.
+//! It is a Unix socket in the data directory, and only the user who owns it can connect.
 
 use std::convert::Infallible;
 use std::fs::{self, File, Permissions};
@@ -21,14 +22,15 @@ use super::executor::Executor;
 use super::request::{Reply, Request};
 use crate::local_cluster::ProcessStat;
 
-/// Bytes of a request that are read, at most.
+/// The maximum number of bytes that are read from a request.
 const MAX_REQUEST_BYTES: u64 = 64 << 10;
-/// Time for a reply. It covers a formation and a slow start.
+/// How long a command waits for the reply. This is enough for the cluster to be formed, and for a
+/// slow process to start.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Pause after a failed accept, for instance when this process has no more file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Where a control socket is.
+/// The location of a control socket.
 #[derive(Clone, Debug)]
 pub(crate) struct SocketPath {
     data_dir: PathBuf,
@@ -36,7 +38,9 @@ pub(crate) struct SocketPath {
 }
 
 impl SocketPath {
-    /// Supervisors with different `--only` may share a data directory.
+    /// The socket in `data_dir`. With `--only ID`, a supervisor runs just the daemons with that id,
+    /// and several such supervisors may share a data directory. So the socket's name includes the
+    /// id.
     pub(crate) fn new(data_dir: &Path, only: Option<u16>) -> SocketPath {
         let name = only.map_or_else(|| "supervisor.sock".into(), |id| format!("supervisor-{id}.sock"));
         SocketPath { data_dir: data_dir.into(), name }
@@ -46,12 +50,14 @@ impl SocketPath {
         self.data_dir.join(&self.name)
     }
 
-    /// A socket's address has room for only 107 bytes, so it goes through the open `directory`.
+    /// The address to bind or connect to. The socket's full path could exceed the limit of 107
+    /// bytes for a Unix socket's address. So this returns a short path through the file descriptor
+    /// of `directory`, which is the open data directory.
     fn address(&self, directory: &File) -> String {
         format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), self.name)
     }
 
-    /// None if no supervisor listens there.
+    /// Connects to the socket. Returns `None` if no supervisor listens on it.
     pub(crate) async fn connect(&self) -> io::Result<Option<UnixStream>> {
         let connect = async {
             let directory = File::open(&self.data_dir)?;
@@ -67,13 +73,14 @@ impl SocketPath {
     }
 
     async fn listen(&self) -> io::Result<Arc<UnixListener>> {
-        // A supervisor that was killed leaves its socket behind.
+        // Remove a stale socket, which a killed supervisor leaves behind.
         let is_socket = self.path().symlink_metadata().is_ok_and(|file| file.file_type().is_socket());
         if is_socket && self.connect().await?.is_none() {
             fs::remove_file(self.path())?;
         }
 
-        // The program's umask keeps others out from the first moment.
+        // Other users can't connect between `bind` and `set_permissions`, because this program's
+        // umask already denies them access.
         let directory = File::open(&self.data_dir)?;
         let listener = UnixListener::bind(self.address(&directory))?;
         fs::set_permissions(self.path(), Permissions::from_mode(0o600))?;
@@ -81,7 +88,7 @@ impl SocketPath {
     }
 }
 
-/// The listening end. Dropping it removes the file.
+/// The listening end of the control socket. Dropping it removes the socket's file.
 pub(crate) struct ControlSocket {
     path: SocketPath,
     listener: watch::Sender<Arc<UnixListener>>,
@@ -96,13 +103,14 @@ impl ControlSocket {
         self.path.path()
     }
 
-    /// Makes the socket again after it was deleted.
+    /// Recreates the socket after its file was deleted.
     pub(crate) async fn restore(&self) -> io::Result<()> {
         self.listener.send_replace(self.path.listen().await?);
         Ok(())
     }
 
-    /// Answers requests. One that has arrived is carried out even if its sender leaves.
+    /// Answers requests forever. A request that has been received is executed even if its sender
+    /// disconnects.
     pub(crate) async fn serve(&self, executor: &Executor<'_>) -> Infallible {
         let mut listeners = self.listener.subscribe();
         let mut answers = FuturesUnordered::new();
@@ -113,7 +121,7 @@ impl ControlSocket {
                     Ok((stream, _)) => answers.push(answer(stream, executor)),
                     Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
                 },
-                // An error only means that the sender has left.
+                // An error only means that the sender has disconnected.
                 Some(_) = answers.next() => {}
                 _ = listeners.changed() => {}
             }
@@ -123,7 +131,7 @@ impl ControlSocket {
 
 impl Drop for ControlSocket {
     fn drop(&mut self) {
-        // The next supervisor replaces a socket that stays.
+        // An error is harmless, because the next supervisor replaces a stale socket.
         let _ = fs::remove_file(self.path());
     }
 }
@@ -133,7 +141,9 @@ async fn answer(mut stream: UnixStream, executor: &Executor<'_>) -> io::Result<(
     (&mut stream).take(MAX_REQUEST_BYTES).read_to_end(&mut bytes).await?;
 
     let reply: Reply = match serde_json::from_slice(&bytes) {
-        Ok(request) => executor.execute(request, peer(&stream)).await.map_err(|error| format!("{error:#}")),
+        Ok(request) => {
+            executor.execute(request, peer_process(&stream)).await.map_err(|error| format!("{error:#}"))
+        }
         Err(error) => {
             Err(format!("the running supervisor doesn't know this request ({error}); nothing was done"))
         }
@@ -141,13 +151,14 @@ async fn answer(mut stream: UnixStream, executor: &Executor<'_>) -> io::Result<(
     stream.write_all(&serde_json::to_vec(&reply)?).await
 }
 
-/// The process at the other end, unless it is hidden in another PID namespace.
-pub(super) fn peer(stream: &UnixStream) -> Option<ProcessStat> {
+/// The process at the other end of `stream`. `None` if it isn't visible, as in another PID
+/// namespace.
+pub(super) fn peer_process(stream: &UnixStream) -> Option<ProcessStat> {
     ProcessStat::read(stream.peer_cred().ok()?.pid()?.try_into().ok()?)
 }
 
-/// Sends a request, and waits until the supervisor has carried it out.
-pub(super) async fn ask(mut stream: UnixStream, request: &Request) -> Result<String> {
+/// Sends a request, waits until the supervisor has executed it, and returns the reply.
+pub(super) async fn send_request(mut stream: UnixStream, request: &Request) -> Result<String> {
     let exchange = async {
         stream.write_all(&serde_json::to_vec(request)?).await?;
         stream.shutdown().await?;

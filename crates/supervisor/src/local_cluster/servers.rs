@@ -1,5 +1,6 @@
-//! Which nodes of a local cluster share a process. A server runs the roles that have one id, and
-//! its process goes by the name of the first of them. Every other node is a process of its own.
+//! Tracks which nodes of a local cluster share a process. A server (`synod-server`) runs all roles
+//! that have the same id, such as a1, p1 and l1. The supervisor identifies that process by its
+//! first role, here a1. A node that belongs to no server runs as a separate daemon.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
@@ -13,18 +14,21 @@ use super::program::Program;
 /// The name of the server's executable.
 const SERVER_PROGRAM: &str = "synod-server";
 
-/// The roles of each server. The default is a cluster of daemons.
+/// The roles of each server. The default has no servers, so every node is a separate daemon.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Servers(Vec<Vec<NodeId>>);
 
 impl Servers {
-    /// Plans a server for each of `ids`, and makes its log that of each of its roles.
+    /// Groups the roles into one server for each of `ids`. Starts no process. A server writes to
+    /// the log of its first role, so the logs of its other roles are created as symbolic links to
+    /// that file.
     pub(crate) fn prepare(local: &LocalCluster, ids: &[u16]) -> Result<Servers> {
         ensure!(
             ids.is_empty() || local.bin_dir.join(SERVER_PROGRAM).is_file(),
             "{SERVER_PROGRAM} is not in {}; build it, or name its directory with --bin-dir",
             local.bin_dir.display()
         );
+
         let mut servers = Vec::new();
         for id in BTreeSet::from_iter(ids) {
             let nodes = local.cluster.nodes().map(|(node, _)| node);
@@ -44,7 +48,8 @@ impl Servers {
         self.0.iter().find(|roles| roles.contains(&node))
     }
 
-    /// The name of the process that runs `node`.
+    /// The node that identifies the process of `node`: the first role of its server, or else `node`
+    /// itself.
     pub(crate) fn process_of(&self, node: NodeId) -> NodeId {
         self.server_of(node).map_or(node, |roles| roles[0])
     }
@@ -59,7 +64,8 @@ impl Servers {
         self.process_of(one) != self.process_of(other)
     }
 
-    /// The program of each process. A server uses the directories that its roles' daemons would.
+    /// The program of each process. A server uses the same data directories that separate daemons
+    /// for its roles would use.
     pub(crate) fn programs(&self, local: &LocalCluster) -> Vec<Program> {
         let mut programs = local.programs();
         programs.retain(|program| self.process_of(program.node) == program.node);

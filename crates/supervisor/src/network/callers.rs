@@ -1,6 +1,10 @@
-//! Which daemon has dialed a connection on this host. As for `ss -p`, the kernel gives the inode of
-//! the socket, and `/proc/PID/fd` its owner. That needs no root for the supervisor's own children,
-//! and works with TLS, which hides the caller's hello.
+//! Identifies the *caller* of a connection, which here means the process on this host that has
+//! opened it. A relay (the TCP proxy in front of a daemon) needs to know the caller to decide
+//! whether a simulated network partition blocks the connection.
+//!
+//! The method is that of `ss -p`: the kernel reports the inode of the socket, and `/proc/PID/fd`
+//! shows which process owns that inode. This needs no root for the supervisor's own children. A
+//! caller also names itself in its first message, but a relay can't read that message under TLS.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,23 +17,25 @@ use super::guests::Guests;
 use super::shared_reading::SharedReading;
 use super::sockets::{Ends, Sockets};
 
-/// Who has dialed.
+/// The process that has opened a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Caller {
-    /// A member's daemon, or a client that was placed beside it.
+    /// A member's daemon, or a client that `synod-supervisor exec` has placed on that member's side
+    /// of the partition.
     Member(NodeId),
     /// Any other process.
     Client,
 }
 
-/// The id of each daemon's process.
+/// The process id of each daemon.
 pub(super) type Pids = BTreeMap<NodeId, u32>;
 
-/// Looks up callers.
+/// Looks up the callers of connections.
 pub(super) struct Callers {
     pids: Arc<dyn Fn() -> Pids + Send + Sync>,
     guests: Guests,
-    /// The member that owns each socket, by inode.
+    /// For each socket's inode, the member that owns the socket. Concurrent lookups share one scan
+    /// of `/proc`.
     owners: SharedReading<BTreeMap<u64, NodeId>>,
     sockets: Sockets,
 }
@@ -39,10 +45,12 @@ impl Callers {
         Callers { pids: Arc::new(pids), guests, owners: SharedReading::default(), sockets: Sockets::open() }
     }
 
-    /// None if the caller has closed its socket.
+    /// Finds the caller of the connection with these `ends`. Returns `None` if the caller has
+    /// closed its socket.
     pub(super) async fn find(&self, ends: Ends, accepted_at: Instant) -> Option<Caller> {
-        // The owners come first: a socket that a daemon closes in between must not pass for a
-        // client's.
+        // List the sockets' owners first, and then look up this socket's inode. In the other order,
+        // a daemon could close the socket between the two steps. The inode would then have no
+        // owner, and the daemon would be mistaken for a client.
         let pids = Arc::clone(&self.pids);
         let guests = self.guests.clone();
         let owners = self.owners.after(accepted_at, move || read_owners(&pids(), &guests)).await?;
@@ -52,6 +60,8 @@ impl Callers {
     }
 }
 
+/// Maps socket inodes to members. A socket belongs to a member if the member's daemon has it open,
+/// or a client that was placed on the member's side.
 fn read_owners(pids: &Pids, guests: &Guests) -> BTreeMap<u64, NodeId> {
     let mut members = guests.members();
     members.extend(pids.iter().map(|(node, pid)| (*pid, *node)));

@@ -1,13 +1,18 @@
-//! Proxies for a cluster that stays. Each relay listens at a member's own address, and the member's
-//! daemon on another port.
+//! Relays: the TCP proxies that let the user partition a cluster that was started with `--relays`.
+//! Each relay listens at a member's address, and forwards to that member's daemon, which listens on
+//! another port.
 //!
-//! The torture gives each caller proxies of its own, and a roster of addresses that lead nowhere.
-//! That doesn't suit a cluster that was formed earlier, or whose clients learn the addresses from
-//! the roster. So a relay finds out who calls. A client reaches all sides of a partition, unless it
-//! is one of the [`Guests`].
+//! All connections to a member go through the same relay. So the relay identifies the process that
+//! has opened each connection (the *caller*), and blocks the connection if the caller is on another
+//! side. A client reaches all sides, unless `exec` has placed it on one side (see [`Guests`]).
 //!
-//! Callers redial a daemon that is paused or starved, and such a daemon closes nothing. So only a
-//! bounded number of connections may outlast their callers.
+//! The torture test uses another design: it gives each process its own proxies to dial, and blocks
+//! the addresses in the roster. That doesn't suit a cluster that was formed earlier, or whose
+//! clients learn the addresses from the roster.
+//!
+//! While a daemon is paused or starved of CPU, its callers keep closing their connections and
+//! reconnecting. The daemon doesn't close its end, so half-closed connections would pile up in the
+//! relay. The relay therefore limits their number.
 
 use std::io;
 use std::sync::Arc;
@@ -25,11 +30,14 @@ use super::partition::Partition;
 use super::sockets::Ends;
 use super::{ACCEPT_RETRY_DELAY, Guests};
 
-/// Connections that a relay sets up at once. Further callers wait in the kernel's backlog.
+/// The maximum number of connections that a relay sets up at once. Further connections wait in the
+/// kernel's backlog.
 const MAX_OPENING: usize = 16;
-/// Connections that a relay keeps for a last reply, after their callers have finished sending.
+/// The maximum number of half-closed connections per relay. On such a connection, the caller has
+/// finished sending, and the relay waits for the daemon's last reply.
 const MAX_HALF_CLOSED: usize = 8;
-/// How long a daemon may take to accept a connection, or to send that last reply.
+/// How long a daemon may take to accept a connection, or to send its last reply on a half-closed
+/// connection.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Relays that listen, but don't forward yet.
@@ -39,7 +47,7 @@ pub(crate) struct Relays(Vec<Relay>);
 struct Relay {
     node: NodeId,
     listener: TcpListener,
-    /// Where the daemon listens.
+    /// The address at which the daemon listens.
     target: String,
     half_closed: Semaphore,
 }
@@ -56,14 +64,16 @@ impl Relays {
         Ok(())
     }
 
-    /// Forwards what `partition` lets through, for as long as the runtime runs.
+    /// Starts forwarding all traffic that `partition` allows, until the runtime shuts down. `pids`
+    /// returns the current process id of each daemon.
     pub(crate) fn start(
         self,
         partition: &watch::Receiver<Partition>,
         guests: Guests,
         pids: impl Fn() -> Pids + Send + Sync + 'static,
     ) {
-        // Each connection of the whole cluster takes two descriptors here.
+        // Raise the limit on open files, because this process needs two file descriptors for every
+        // connection in the cluster.
         file_limit::raise_limit();
 
         let callers = Arc::new(Callers::new(guests, pids));
@@ -101,8 +111,9 @@ impl Relay {
         }
     }
 
-    /// Serves one connection. From a change of the partition on, no byte passes until it is known
-    /// whether that change concerns the caller.
+    /// Forwards one connection. Whenever the partition changes, forwarding pauses while the relay
+    /// checks on which side the caller is. Forwarding continues only if the caller can still reach
+    /// this relay's member.
     async fn forward(
         self: Arc<Relay>,
         mut dialer: TcpStream,
@@ -124,8 +135,9 @@ impl Relay {
             }
         };
 
-        // A call across a cut is never answered. A cut may last for hours, so the socket is kept
-        // only until the caller gives up.
+        // If the partition blocks a new connection, discard its data and never answer. Close the
+        // socket as soon as the caller gives up or the partition changes. Otherwise sockets would
+        // pile up, because a partition may last for hours.
         let present = partition.borrow_and_update().clone();
         if is_cut_by(present).await? {
             drop(opening);
@@ -137,7 +149,8 @@ impl Relay {
         }
 
         let Ok(Ok(daemon)) = timeout(DAEMON_TIMEOUT, TcpStream::connect(&self.target)).await else {
-            // A reset is the closest thing to a refused connection.
+            // The daemon is unreachable. The relay has already accepted the connection and can't
+            // refuse it any more, so it resets the connection.
             return dialer.set_zero_linger().ok();
         };
         drop(opening);
@@ -165,6 +178,9 @@ impl Relay {
         let requests = async {
             copy(&mut from_dialer, &mut to_daemon).await?;
             to_daemon.shutdown().await?;
+
+            // The caller has finished sending. Give the daemon time for a last reply, unless too
+            // many connections are already waiting for one.
             if let Ok(_permit) = self.half_closed.try_acquire() {
                 sleep(DAEMON_TIMEOUT).await;
             }

@@ -1,8 +1,10 @@
-//! Finds the inode of the socket that has dialed a TCP connection on this host.
+//! Finds the inode of the socket that has opened a given TCP connection on this host. The relays
+//! (the TCP proxies that simulate network partitions) use the inode to identify the connecting
+//! process.
 //!
-//! Like `ss`, it asks the kernel through sock_diag(7), and falls back on `/proc/net/tcp`. Reading
-//! that file takes tens of milliseconds, because the kernel walks its whole hash table, whereas the
-//! query for one socket takes microseconds.
+//! Like `ss`, this module queries the kernel through sock_diag(7), and falls back on
+//! `/proc/net/tcp`. Reading that file takes tens of milliseconds, because the kernel walks its
+//! whole hash table, whereas the query for one socket takes microseconds.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +17,8 @@ use tokio::time::Instant;
 
 use super::shared_reading::SharedReading;
 
-/// The file may skip a socket while others come and go, so it is read this often.
+/// How many times `/proc/net/tcp` is searched for a socket. A single read of that file may miss the
+/// socket, if other sockets are opened or closed during the read.
 const ATTEMPTS: usize = 3;
 
 // The values of these constants and the message layouts are those of sock_diag(7) and netlink(7).
@@ -33,7 +36,7 @@ const TYPE_OFFSET: usize = 4;
 const STATE_OFFSET: usize = 17;
 const INODE_OFFSET: usize = 84;
 
-/// The addresses of a connection.
+/// The addresses of the two ends of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ends {
     pub(super) caller: SocketAddr,
@@ -45,7 +48,7 @@ type Table = BTreeMap<(u16, u16), u64>;
 
 /// The sockets of this host.
 pub(super) struct Sockets {
-    /// None if this system doesn't allow netlink sockets.
+    /// `None` if this system doesn't allow netlink sockets.
     netlink: Option<Mutex<Socket>>,
     table: SharedReading<Table>,
 }
@@ -58,13 +61,14 @@ impl Sockets {
         Sockets { netlink: netlink.ok().map(Mutex::new), table: SharedReading::default() }
     }
 
-    /// The inode of the caller's socket, unless the caller has closed it.
+    /// The inode of the connecting process's socket. `None` if that process has closed the socket.
     pub(super) async fn inode(&self, ends: Ends) -> Option<u64> {
         if let Some(inode) = self.query(ends) {
             return Some(inode);
         }
 
-        // The query also misses if the kernel lacks tcp_diag, if NAT has changed an address, or if
+        // The query found nothing, but the socket may still be open, so search `/proc`. The query
+        // misses an open socket if the kernel lacks tcp_diag, if NAT has changed an address, or if
         // the socket is bound to a device.
         for _ in 0..ATTEMPTS {
             let table = self.table.after(Instant::now(), read_table).await?;
@@ -75,9 +79,9 @@ impl Sockets {
         None
     }
 
-    /// Asks the kernel for the established socket with exactly these addresses.
+    /// Queries the kernel for the inode of the established socket with exactly these addresses.
     fn query(&self, ends: Ends) -> Option<u64> {
-        // The kernel queues its reply before the request returns.
+        // The kernel queues its reply before `send` returns, so the non-blocking read finds it.
         let mut netlink = self.netlink.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         netlink.send(&request(ends.caller, ends.listener)).ok()?;
         let mut buffer = [0; 512];
@@ -92,7 +96,7 @@ impl Sockets {
     }
 }
 
-/// The request for the one socket with these addresses.
+/// Encodes the sock_diag request for the socket with these addresses.
 fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
     let mut request = Vec::new();
 
@@ -116,7 +120,7 @@ fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
         }
     }
 
-    // The interface of a link-local address, and `INET_DIAG_NOCOOKIE`.
+    // The interface index, which only a link-local address has. Then `INET_DIAG_NOCOOKIE`.
     let interface = if let SocketAddr::V6(address) = local { address.scope_id() } else { 0 };
     request.extend(interface.to_ne_bytes());
     request.extend([u8::MAX; 8]);

@@ -1,10 +1,15 @@
-//! The process table of a supervised cluster: starts the processes, restarts those that die, keeps
-//! them down or paused for faults, and stops them at the end.
+//! The process table of a supervised cluster. It starts the processes, restarts those that die,
+//! kills or pauses them for injected faults, and stops them at the end.
 //!
-//! A process that died by itself is restarted after its [`Backoff`], unless it has left the
-//! cluster. That one, and one that a fault has killed, stays down until
-//! [`Fleet::restart`]. The user's [`Hold`] outlasts other faults. Only processes that were started
-//! here are signalled. Each role of a server stands for the whole process.
+//! When a process is restarted depends on why it is down:
+//!
+//! - If it died by itself, it is restarted after its [`Backoff`].
+//! - If an injected fault has killed it, it stays down until [`Fleet::restart`]. The same applies
+//!   if it has left the cluster and then failed.
+//! - If the user has killed it, it has a [`Hold`], and stays down until the user starts it.
+//!
+//! Only processes that were started here are signalled. If a server runs several roles, an
+//! operation on any of those roles affects the whole process.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
@@ -21,55 +26,58 @@ use super::restart_backoff::Backoff;
 use crate::local_cluster::{Exit, Program, Servers, WatchedProcess, spawn_watched};
 use crate::timeline::{Event, Notice, Timeline};
 
-/// Last lines of a log that are shown when its process is in a crash loop.
+/// How many of a log's last lines are shown when its process has failed or is in a crash loop.
 const TAIL_LINES: usize = 3;
-/// Bytes at the end of a log that are searched for these lines.
+/// How many bytes at the end of a log are searched for those lines.
 const TAIL_BYTES: u64 = 4 << 10;
 
-/// A daemon's exit code for a wrong configuration.
+/// A daemon's exit code for an invalid configuration.
 const EXIT_CONFIGURATION: i32 = 2;
 /// A daemon's exit code if it was removed from the cluster, or its data is unusable.
 const EXIT_DATA: i32 = 3;
-/// The least time before a restart after that exit. Meanwhile the supervisor learns of a removal.
-const REFUSED_DELAY_MS: u64 = 3_000;
+/// The minimum delay before a restart after `EXIT_DATA`, in milliseconds. The process may have been
+/// removed from the cluster. The delay lets the supervisor learn that in time to skip the restart.
+const DATA_EXIT_DELAY_MS: u64 = 3_000;
 
-/// What the user has done to a process. Only the user undoes it.
+/// Marks a process that the user has killed or paused with a control command. While a process has a
+/// hold, it isn't restarted, even if an injected fault on it ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hold {
     Killed,
     Paused,
 }
 
-/// Who has killed a process.
+/// The origin of a deliberate kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Killer {
     Fault,
     User,
 }
 
-/// Kills, restarts and other deaths.
+/// Counts the injected kills, the restarts after those kills, and the unexpected exits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessCounts {
-    /// Kills by faults.
+    /// The number of kills by injected faults. Kills by the user's commands aren't counted.
     pub kills: u64,
-    /// Starts after such a kill.
+    /// The number of restarts after a kill by a fault.
     pub restarts: u64,
-    /// Deaths that no fault caused.
+    /// The number of exits that weren't caused by an injected fault, the user or the shutdown.
     pub deaths: u64,
 }
 
+/// One supervised process.
 #[derive(Debug)]
 struct Member {
     program: Program,
     backoff: Backoff,
     state: State,
-    /// Who killed it, if it hasn't been started since.
+    /// Who has killed the process. `None` if it wasn't killed since its last start.
     killer: Option<Killer>,
-    /// Whether it waits for [`Fleet::restart`].
+    /// Whether the process stays down until [`Fleet::restart`] is called.
     kept_down: bool,
     hold: Option<Hold>,
     starts: u64,
-    /// Why it fails, once another start is unlikely to help.
+    /// The reason why the process is down, if another start is unlikely to help.
     failure: Option<String>,
 }
 
@@ -78,12 +86,12 @@ enum State {
     Up {
         running: WatchedProcess,
         since: Instant,
-        /// The executable that runs. The next start may take another.
+        /// The executable that is running. The next start may use a different one.
         binary: PathBuf,
     },
     Down {
-        /// When to start it again, unless a fault keeps it down.
-        back_at: Instant,
+        /// The time at which to restart the process, unless `kept_down` or `hold` prevents that.
+        restart_at: Instant,
     },
 }
 
@@ -95,12 +103,12 @@ pub struct Fleet {
     timeline: Timeline,
     exits: mpsc::UnboundedSender<Exit>,
     counts: ProcessCounts,
-    /// Whether all processes are being stopped: nothing is started any more.
+    /// Whether the cluster is shutting down, so that no process may be started.
     is_stopping: bool,
 }
 
 impl Fleet {
-    /// Starts every program. One that can't be started is tried again, like a process that died.
+    /// Starts every program. A program that can't be started is retried, like a process that died.
     pub fn start(programs: Vec<Program>, timeline: Timeline, exits: mpsc::UnboundedSender<Exit>) -> Fleet {
         let counts = ProcessCounts::default();
         let mut fleet = Fleet {
@@ -111,9 +119,10 @@ impl Fleet {
             counts,
             is_stopping: false,
         };
+
         let now = Instant::now();
         for program in programs {
-            let state = State::Down { back_at: now };
+            let state = State::Down { restart_at: now };
             let backoff = Backoff::default();
             let member = Member {
                 program,
@@ -127,6 +136,7 @@ impl Fleet {
             };
             fleet.members.insert(member.program.node, member);
         }
+
         let nodes: Vec<_> = fleet.nodes().collect();
         for node in nodes {
             fleet.start_one(node);
@@ -134,7 +144,7 @@ impl Fleet {
         fleet
     }
 
-    /// Declares which of the programs are servers.
+    /// Declares which of the programs are servers, each of which runs several roles.
     pub(super) fn with_servers(self, servers: Servers) -> Fleet {
         Fleet { servers, ..self }
     }
@@ -144,7 +154,7 @@ impl Fleet {
         &self.servers
     }
 
-    /// Records an event in the timeline.
+    /// Records an event in the timeline (the supervisor's event log).
     pub fn record(&mut self, event: &Event) {
         self.timeline.record(event);
     }
@@ -161,29 +171,30 @@ impl Fleet {
         self.member(node)?.hold
     }
 
-    /// Records what the user wants of a process, and forgets its failures, which the user may have
-    /// mended. The caller sends the signal.
+    /// Sets or clears the user's hold on a process. This doesn't signal the process; the caller
+    /// does that. It also resets the process's `failure` and backoff, because the user may have
+    /// fixed the cause of its crashes.
     pub(crate) fn set_hold(&mut self, node: NodeId, hold: Option<Hold>) {
         let Some(member) = self.members.get_mut(&self.servers.process_of(node)) else { return };
         member.hold = hold;
         member.failure = None;
         member.backoff = Backoff::default();
-        if let State::Down { back_at } = &mut member.state {
-            *back_at = Instant::now();
+        if let State::Down { restart_at } = &mut member.state {
+            *restart_at = Instant::now();
         }
     }
 
-    /// How often a process was started after its first start.
+    /// How many times a process was started after its first start.
     pub(crate) fn restarts(&self, node: NodeId) -> u64 {
         self.member(node).map_or(0, |member| member.starts.saturating_sub(1))
     }
 
-    /// Why a process is down, if another start is unlikely to help.
+    /// The reason why a process is down, if another start is unlikely to help.
     pub(crate) fn failure(&self, node: NodeId) -> Option<&str> {
         self.member(node)?.failure.as_deref()
     }
 
-    /// Kills and restarts so far.
+    /// The numbers of kills, restarts and unexpected exits so far.
     pub fn counts(&self) -> ProcessCounts {
         self.counts
     }
@@ -199,12 +210,12 @@ impl Fleet {
             .is_some_and(|member| member.killer.is_none() && matches!(member.state, State::Up { .. }))
     }
 
-    /// The nodes of all processes.
+    /// All nodes that these processes run. A server runs several nodes.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.keys().flat_map(|process| self.servers.roles_with(*process))
     }
 
-    /// How a process is started next.
+    /// The program that the next start of a process will use.
     pub(crate) fn program(&self, node: NodeId) -> Option<&Program> {
         self.member(node).map(|member| &member.program)
     }
@@ -216,7 +227,7 @@ impl Fleet {
         }
     }
 
-    /// The executable of a process that runs.
+    /// The executable that a process is running. `None` if the process is down.
     pub(crate) fn running_binary(&self, node: NodeId) -> Option<&Path> {
         match &self.member(node)?.state {
             State::Up { binary, .. } => Some(binary),
@@ -234,8 +245,8 @@ impl Fleet {
     /// Starts the processes whose restart delay has passed.
     pub fn start_due(&mut self, now: Instant) {
         let due = |member: &Member| match member.state {
-            State::Down { back_at } => {
-                back_at <= now && !member.kept_down && member.hold.is_none() && !self.is_stopping
+            State::Down { restart_at } => {
+                restart_at <= now && !member.kept_down && member.hold.is_none() && !self.is_stopping
             }
             State::Up { .. } => false,
         };
@@ -248,6 +259,7 @@ impl Fleet {
         }
     }
 
+    /// Starts a process, and returns its id. If the start fails, schedules another attempt.
     fn start_one(&mut self, node: NodeId) -> Option<u32> {
         let member = self.members.get_mut(&self.servers.process_of(node))?;
         match spawn_watched(&member.program, &self.exits) {
@@ -265,7 +277,8 @@ impl Fleet {
                 let restart = member.backoff.on_death(0);
                 let why = error.to_string();
                 member.failure = Some(why.clone());
-                member.state = State::Down { back_at: Instant::now() + Duration::from_millis(restart.in_ms) };
+                member.state =
+                    State::Down { restart_at: Instant::now() + Duration::from_millis(restart.in_ms) };
                 self.record(&Event::NotStarted { node: node.to_string(), why, back_in_ms: restart.in_ms });
                 None
             }
@@ -289,7 +302,7 @@ impl Fleet {
         }
     }
 
-    /// Pauses a process, or lets it continue.
+    /// Pauses a process if `paused` is true, and otherwise resumes it.
     pub fn pause(&self, node: NodeId, paused: bool) {
         if let Some(running) = self.running(node) {
             if paused { running.pause() } else { running.resume() }
@@ -305,7 +318,8 @@ impl Fleet {
         self.start_due(Instant::now());
     }
 
-    /// Keeps a process down that is no member, once it has failed.
+    /// Stops restarting a process that isn't a member of the cluster. This has an effect only once
+    /// the process's `failure` is set, so the caller must repeat the call until then.
     pub(super) fn retire(&mut self, node: NodeId) {
         let Some(member) = self.members.get_mut(&node).filter(|member| !member.kept_down) else { return };
         let Some(why) = member.failure.clone() else { return };
@@ -313,34 +327,35 @@ impl Fleet {
         self.timeline.notice(&Notice::StaysDown { node: node.to_string(), why });
     }
 
-    /// Handles an exit. Unless a fault or the shutdown caused it, reports it and schedules a
-    /// restart.
+    /// Handles the exit of a process. Unless a deliberate kill or the shutdown caused the exit,
+    /// this records it in the timeline and schedules a restart.
     pub fn on_exit(&mut self, exit: &Exit) {
         let Some(member) = self.members.get_mut(&exit.node) else { return };
         let State::Up { since, .. } = member.state else { return };
-        // A pause ends with its process.
+        // A paused process that has exited must not stay marked as paused.
         member.hold.take_if(|hold| *hold == Hold::Paused);
         if member.killer.is_some() || self.is_stopping {
-            member.state = State::Down { back_at: Instant::now() };
+            member.state = State::Down { restart_at: Instant::now() };
             return;
         }
 
         let uptime_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         let mut restart = member.backoff.on_death(uptime_ms);
         let node = exit.node.to_string();
-        let how = exit.status.as_ref().map_or_else(ToString::to_string, |status| how(*status));
+        let how = exit.status.as_ref().map_or_else(ToString::to_string, |status| describe_exit(*status));
         let log = member.program.log.clone();
         self.counts.deaths += 1;
 
+        // Record a failure if another start is unlikely to help. A restart is scheduled anyway.
         let code = exit.status.as_ref().ok().and_then(ExitStatus::code);
-        let why = format!("{how}; {}", last_words(&log));
+        let why = format!("{how}; {}", quote_log_end(&log));
         if restart.crash_loop || matches!(code, Some(EXIT_CONFIGURATION | EXIT_DATA)) {
             member.failure = Some(why);
         }
         if code == Some(EXIT_DATA) {
-            restart.in_ms = restart.in_ms.max(REFUSED_DELAY_MS);
+            restart.in_ms = restart.in_ms.max(DATA_EXIT_DELAY_MS);
         }
-        member.state = State::Down { back_at: Instant::now() + Duration::from_millis(restart.in_ms) };
+        member.state = State::Down { restart_at: Instant::now() + Duration::from_millis(restart.in_ms) };
 
         self.record(&Event::Died { node: node.clone(), pid: exit.pid, how, back_in_ms: restart.in_ms });
         if restart.crash_loop {
@@ -370,8 +385,8 @@ impl Fleet {
     }
 }
 
-/// How a process ended, in words.
-fn how(status: ExitStatus) -> String {
+/// Describes an exit status for the user.
+fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
         (None, Some(9)) => "killed by SIGKILL".into(),
@@ -381,8 +396,8 @@ fn how(status: ExitStatus) -> String {
     }
 }
 
-/// The end of a log, for a message about why its process has exited.
-pub(super) fn last_words(log: &Path) -> String {
+/// Quotes the end of a log, for a message about why its process has exited.
+pub(super) fn quote_log_end(log: &Path) -> String {
     let lines = tail(log);
     if lines.is_empty() {
         return format!("{} is empty or gone", log.display());

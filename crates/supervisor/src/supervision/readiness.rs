@@ -1,5 +1,6 @@
-//! Tells the user when the cluster serves, and of data that it has lost: what was found, what that
-//! means, and the command that mends it.
+//! Prints a line that begins with `ready:` when a supervised cluster begins to serve requests, and
+//! warns the user if members have lost their data. A warning says what was found, what that means,
+//! and which command repairs the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,22 +15,30 @@ use super::supervisor::{ClusterState, Supervisor};
 use super::tolerance::Tolerance;
 use crate::local_cluster::LocalCluster;
 
-/// How long a process may take to begin serving, and a finding must last to be told.
+/// How long evidence of data loss must persist before it is reported. Also, the `ready` line is
+/// delayed by up to twice this time while some processes don't serve yet.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// Whether calls are answered.
+/// Whether the cluster answers client requests.
 pub(super) fn is_serving(state: &ClusterState) -> bool {
-    // The supervisor doesn't poll the links, so a learner must show that it has found the leader.
+    // The processes may all answer the supervisor's polls before they are connected to each other.
+    // So also require that a learner has found the leader.
     let has_follower = state.learners().any(|(_, learner)| !learner.leader.is_none());
     has_follower && Tolerance::of(state).is_serving()
 }
 
-/// Runs for ever, from the formation on. `synod` is that command with what it needs to find this
-/// cluster.
+/// Prints the `ready` line when the cluster serves, and warns whenever members turn out to have
+/// lost data. Call this once the cluster is formed; it never returns.
+///
+/// `synod` is how the printed example commands begin. It includes any flag that the `synod` client
+/// needs to find this cluster.
 pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String) {
     let ready = async {
         let serving = || supervisor.wait_for(|state| is_serving(state).then(|| state.down()));
         serving().await;
+
+        // Give the remaining processes some time. After the timeout, the message below names those
+        // that are missing.
         let _or_some_are_missing =
             timeout(2 * GRACE, supervisor.wait_for(|state| state.down().is_empty().then_some(()))).await;
         let down = Vec::from_iter(serving().await.iter().map(NodeId::to_string));
@@ -42,41 +51,46 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
         println!("ready: {synod} put greeting hello");
         supervisor.set_ready();
     };
-    let tell = async {
-        let mut told = Finding::default();
+
+    let report_losses = async {
+        let mut reported = Finding::default();
         loop {
             let found = supervisor
-                .wait_for(|state| Some(Finding::of(&state.statuses)).filter(|found| *found != told))
+                .wait_for(|state| Some(Finding::of(&state.statuses)).filter(|found| *found != reported))
                 .await;
+
+            // Report only a finding that persists.
             sleep(GRACE).await;
             let state = supervisor.state();
             if found != Finding::of(&state.statuses) {
                 continue;
             }
-            if found.adds_to(&told)
+            if found.adds_to(&reported)
                 && let Some(text) =
                     advice(&found, is_serving(&state), &state.members(), &local.data_dir, &synod)
             {
                 println!("{text}");
             }
-            told = found;
+            reported = found;
         }
     };
-    tokio::join!(ready, tell);
+    tokio::join!(ready, report_losses);
 }
 
-/// What the processes that answer say of their data.
+/// The evidence of data loss in the latest status replies.
 #[derive(Default, PartialEq)]
 struct Finding {
-    /// The acceptors that are empty, and the learners that need a peer's state.
+    /// The acceptors whose disks are empty, and the learners that are fetching a snapshot from a
+    /// peer.
     without_data: BTreeSet<NodeId>,
-    /// Whether one of them proves that the cluster was formed. Until then, nothing can be lost.
+    /// Whether any process's status proves that the cluster was formed. A cluster that was never
+    /// formed has no data to lose.
     was_formed: bool,
 }
 
 impl Finding {
     fn of(statuses: &BTreeMap<NodeId, Status>) -> Finding {
-        let lacks = |status: &Status| match status {
+        let lacks_data = |status: &Status| match status {
             Status::Acceptor(acceptor) => acceptor.formation == Formation::Empty,
             Status::Learner(learner) => learner.transfer.is_some(),
             Status::Proposer(_) => false,
@@ -89,16 +103,19 @@ impl Finding {
             Status::Proposer(_) => false,
         });
         let without_data =
-            statuses.iter().filter(|(_, status)| lacks(status)).map(|(node, _)| *node).collect();
+            statuses.iter().filter(|(_, status)| lacks_data(status)).map(|(node, _)| *node).collect();
         Finding { without_data, was_formed }
     }
 
-    fn adds_to(&self, told: &Finding) -> bool {
-        !self.without_data.is_subset(&told.without_data) || (self.was_formed && !told.was_formed)
+    /// Whether this finding adds anything to `reported`: another process without data, or the first
+    /// proof that the cluster was formed.
+    fn adds_to(&self, reported: &Finding) -> bool {
+        !self.without_data.is_subset(&reported.without_data) || (self.was_formed && !reported.was_formed)
     }
 }
 
-/// What to do about those of the present `members` that lack data, unless time mends it.
+/// Advice for the user if some of the current `members` lack data. Returns `None` if the problem
+/// will resolve itself.
 fn advice(
     Finding { without_data: lost, was_formed }: &Finding,
     is_serving: bool,
@@ -112,8 +129,10 @@ fn advice(
     );
     let has_quorum = quorums.count() - empty.len() >= quorums.phase1().max(quorums.phase2());
     let (names, dir) = (empty.join(", "), data_dir.display());
+
     let finding = if !was_formed {
-        // The other acceptors are slow to answer, or are being formed.
+        // If only some acceptors report an empty disk, give no advice yet. The others are slow to
+        // answer, or are being formed.
         if empty.len() < quorums.count() {
             return None;
         }
@@ -129,6 +148,7 @@ fn advice(
         let flags = Vec::from_iter(empty.iter().map(|id| format!("--replace {id}"))).join(" ");
         return (!empty.is_empty()).then(|| format!("{names}: empty, with all votes forgotten, and so without a vote; `{synod} admin change {flags}` mends that"));
     };
+
     let old = (1..).map(|number| format!("{dir}.old{number}")).find(|old| !Path::new(old).exists())?;
     Some(format!(
         "{finding}, and nothing is served. If directories were only moved: stop this, remove the new ones that it has made in their \
@@ -168,17 +188,17 @@ mod tests {
     fn only_a_cluster_that_was_formed_is_told_of_a_loss() {
         let tables = synod_protocol::cluster::tables((3, 1, 1), |node| format!("{node}:1"));
         let members = Cluster::parse(&format!("name = 'x'\n{tables}"), &[]).unwrap();
-        let told = |formations: &[Formation]| {
+        let reported = |formations: &[Formation]| {
             advice(&finding(formations), false, &members, Path::new("data"), "synod")
         };
         for unformed in
             [&[EMPTY][..], &[EMPTY, EMPTY], &[EMPTY, EMPTY, PREPARED], &[EMPTY, PREPARED, PREPARED]]
         {
-            assert_eq!(told(unformed), None, "a new cluster has lost nothing");
+            assert_eq!(reported(unformed), None, "a new cluster has lost nothing");
         }
-        assert!(told(&[EMPTY, EMPTY, EMPTY]).unwrap().contains("admin form"));
-        assert!(told(&[EMPTY, EMPTY, OPEN]).unwrap().contains("admin recover"));
-        assert!(told(&[EMPTY, OPEN]).unwrap().contains("--replace a1"));
+        assert!(reported(&[EMPTY, EMPTY, EMPTY]).unwrap().contains("admin form"));
+        assert!(reported(&[EMPTY, EMPTY, OPEN]).unwrap().contains("admin recover"));
+        assert!(reported(&[EMPTY, OPEN]).unwrap().contains("--replace a1"));
 
         assert!(finding(&[EMPTY, OPEN]).adds_to(&finding(&[EMPTY])), "a late proof is passed over");
         assert!(!finding(&[EMPTY, OPEN]).adds_to(&finding(&[EMPTY, EMPTY, OPEN])));

@@ -1,6 +1,9 @@
-//! Checks that injected partitions are effective. That needs every process and client to reach the
-//! others only through its own proxies. Besides the addresses in its cluster file, it knows only
-//! those in the roster, so these must be unreachable.
+//! Checks that no process can bypass the network partitions of the torture test.
+//!
+//! The test injects partitions in TCP proxies. Each process and client has its own proxies, and a
+//! cluster file that lists their addresses. But a process can also learn the addresses in the
+//! roster, and could use those to get around a partition. So the roster's addresses (the *admin
+//! links*) are blocked, except while an administration command needs them.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,7 +18,8 @@ use crate::network::Network;
 /// Timeout for a member's answer.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Wraps a fault that ends with a reconfiguration, and opens the roster's addresses while it ends.
+/// Wraps a fault whose `end` changes the cluster's membership. That change needs the addresses in
+/// the roster, so they are unblocked while `end` runs.
 pub(super) struct WithAdminLinks<F>(pub(super) F, pub(super) Network);
 
 impl<F: Fault> fmt::Display for WithAdminLinks<F> {
@@ -39,10 +43,11 @@ impl<F: Fault> Fault for WithAdminLinks<F> {
     }
 }
 
-/// Whether any member answers at its address in the roster.
+/// Whether any member answers at its address in the roster, which would bypass every partition.
 pub(super) async fn can_be_bypassed(targets: &Targets) -> bool {
     let file = &targets.local.cluster;
-    // If the cluster doesn't answer at all, the round fails for that reason.
+    // If the cluster doesn't answer at all, report no bypass. Other checks fail the test in that
+    // case.
     let Ok(present) = membership::discover(file, REPLY_TIMEOUT).await else { return false };
     membership::discover(&file.with_rosters(&present.rosters, None), REPLY_TIMEOUT).await.is_ok()
 }

@@ -1,4 +1,5 @@
-//! The targets of a torture's faults: selects processes and links, and builds faults for them.
+//! Helpers for the torture test's faults: they select the processes, disks and network links to
+//! hit, and build the faults.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -16,14 +17,14 @@ use crate::local_cluster::{RoleKind, Servers};
 use crate::network::{Conditions, Direction, Network, between};
 use crate::supervision::Supervisor;
 
-/// The cluster, its network and its releases, as faults act upon them.
+/// The cluster, network and releases on which faults act.
 #[derive(Debug)]
 pub(super) struct Targets {
     pub(super) supervisor: Supervisor,
     pub(super) network: Network,
     pub(super) local: LocalCluster,
     pub(super) servers: Servers,
-    /// Set in a torture across two releases.
+    /// Set only in a mixed-version test.
     pub(super) releases: Option<Releases>,
 }
 
@@ -32,7 +33,7 @@ impl Targets {
         self.releases.as_ref().expect("only a torture across two releases draws such faults")
     }
 
-    /// The leader; without one, a proposer that could lead.
+    /// The current leader, or p1 if there is none.
     pub(super) fn leader(&self) -> NodeId {
         let leader = self.supervisor.state().leader().map(|ballot| ballot.proposer);
         leader.unwrap_or(ProposerId(1)).into()
@@ -51,7 +52,8 @@ impl Targets {
         sorted_sample(&self.all(kind), count, random)
     }
 
-    /// A sample of the nodes that `from` reaches over the network.
+    /// Like `sample`, but leaves out the nodes that run in the same process as `from`. No network
+    /// link connects them to `from`, so a partition can't separate them.
     pub(super) fn sample_remote(
         &self,
         from: NodeId,
@@ -64,7 +66,7 @@ impl Targets {
         sorted_sample(&remote, count, random)
     }
 
-    /// How many acceptors may fail.
+    /// The number of acceptor failures that the cluster tolerates.
     pub(super) fn survivable(&self) -> usize {
         RoleKind::Acceptor.survivable(&self.local.cluster)
     }
@@ -87,7 +89,9 @@ impl Targets {
         Box::new(WipeLearner::new(learner, victim, &self.supervisor, &self.local))
     }
 
-    /// The roles of a server share its proxies, so what affects one of them affects all.
+    /// A fault that applies `conditions`, such as a delay, to the traffic from one node to another
+    /// wherever `is_affected(from, to)` is true. Links are simulated per process. So a fault on the
+    /// link of one role of a server affects all roles of that server.
     pub(super) fn links(
         &self,
         description: String,
@@ -106,7 +110,7 @@ impl Targets {
         Box::new(Links::new(&self.network, description, directions))
     }
 
-    /// Partitions the directions for which `is_affected` is true.
+    /// Blocks the traffic from one node to another wherever `is_affected(from, to)` is true.
     pub(super) fn partition_one_way(
         &self,
         description: String,
@@ -115,7 +119,7 @@ impl Targets {
         self.links(description, Conditions::SILENT, is_affected)
     }
 
-    /// Partitions both directions of a link if `is_affected` is true for either of them.
+    /// Blocks both directions of a link if `is_affected` is true for either direction.
     pub(super) fn partition(
         &self,
         description: String,
@@ -124,7 +128,8 @@ impl Targets {
         self.partition_one_way(description, |from, to| is_affected(from, to) || is_affected(to, from))
     }
 
-    /// The nodes of a random half of all processes, among which the clients' hosts count too.
+    /// Picks a random half of all processes, and returns their nodes. The clients on one simulated
+    /// host count as one process.
     pub(super) fn random_half(&self, random: &mut StdRng) -> Vec<NodeId> {
         let mut processes = self.network.parties().to_vec();
         processes.retain(|node| self.servers.process_of(*node) == *node);
@@ -132,13 +137,14 @@ impl Targets {
         half.into_iter().flat_map(|process| self.servers.roles_with(process)).collect()
     }
 
-    /// The position of a node among those of its role, from 0 to 100. A server has one position.
+    /// The position of a node among the nodes of its role, from 0 to 100. For example, a1, a2 and
+    /// a3 are at 0, 50 and 100. All roles of a server have the position of its first role.
     pub(super) fn position_percent(&self, node: NodeId) -> usize {
         let node = self.servers.process_of(node);
         let alike = |other: &&NodeId| RoleKind::of(**other) == RoleKind::of(node);
-        let kind: Vec<_> = self.network.parties().iter().filter(alike).collect();
-        let position_percent = kind.iter().position(|other| **other == node).unwrap_or(0);
-        100 * position_percent / (kind.len() - 1).max(1)
+        let same_role: Vec<_> = self.network.parties().iter().filter(alike).collect();
+        let index = same_role.iter().position(|other| **other == node).unwrap_or(0);
+        100 * index / (same_role.len() - 1).max(1)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Compare-and-swap: the conditions of `put` and `delete`.
+//! The `--if-*` flags of `put` and `delete`, which turn these commands into a compare-and-swap.
 
 use bytes::Bytes;
 use clap::Args;
@@ -30,54 +30,56 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    /// The flags that make a condition.
+    /// The clap ids of the flags that add a condition.
     pub(crate) const FLAGS: [&str; 4] = ["if_absent", "if_value", "if_revision", "if_version"];
 
-    /// The bytes of a value in an argument.
+    /// Converts a value on the command line to bytes, and decodes escapes if `--escaped` is set.
     pub(crate) fn value(&self, typed: &str) -> anyhow::Result<Bytes> {
         Ok(if self.escaped { text::unescape(typed)?.into() } else { typed.to_string().into() })
     }
 
     /// The predicates, all of which must hold.
-    pub(crate) fn tests(&self) -> anyhow::Result<Vec<Predicate<Bytes>>> {
+    pub(crate) fn predicates(&self) -> anyhow::Result<Vec<Predicate<Bytes>>> {
         let value = self.if_value.as_deref().map(|typed| self.value(typed)).transpose()?;
-        let tests = [
+        let predicates = [
             self.if_absent.then_some(Predicate::ABSENT),
             value.map(|value| Predicate::Value(Comparison::Equal, value)),
             self.if_revision.map(|revision| Predicate::Modified(Comparison::Equal, Revision(revision))),
             self.if_version.map(|version| Predicate::Version(Comparison::Equal, version)),
         ];
-        Ok(tests.into_iter().flatten().collect())
+        Ok(predicates.into_iter().flatten().collect())
     }
 }
 
-/// Changes a key if all predicates hold. Otherwise reports the key's current state. Returns the
-/// revision too, if something has changed.
+/// Applies `change` to a key if all predicates hold. Otherwise, prints the key's current state.
+/// Returns the exit code, and the new revision if something has changed.
 pub(crate) async fn change_if(
     client: &Client,
     key: Bytes,
-    tests: Vec<Predicate<Bytes>>,
+    predicates: Vec<Predicate<Bytes>>,
     change: Action<Bytes>,
 ) -> anyhow::Result<(Exit, Option<Revision>)> {
     let keys = KeyRange::one(key);
-    let txn = tests.iter().fold(Txn::new(), |txn, test| txn.when(keys.clone(), test.clone()));
+    let txn = predicates.iter().fold(Txn::new(), |txn, predicate| txn.when(keys.clone(), predicate.clone()));
     let Committed { held, revision, seen } =
         client.txn(txn.then(change).otherwise(Action::Read(keys))).await?.value;
+
     match (revision, seen.as_ref().map(|seen| &seen.steps[..])) {
         (Some(revision), _) => eprintln!("ok, revision {revision}"),
         _ if held => eprintln!("it wasn't there"),
         (None, Some([StepResult::Read(found)])) => {
-            eprintln!("nothing was done: {}", how(found.first(), &tests))
+            eprintln!("nothing was done: {}", describe_mismatch(found.first(), &predicates))
         }
         (None, _) => eprintln!("nothing was done: it has another version"),
     }
     Ok((if held { Exit::Ok } else { Exit::Failed }, revision))
 }
 
-fn how(found: Option<&KeyValue>, tests: &[Predicate<Bytes>]) -> String {
+/// Explains why the conditions don't hold for the key that was `found`.
+fn describe_mismatch(found: Option<&KeyValue>, predicates: &[Predicate<Bytes>]) -> String {
     let Some(KeyValue { record, .. }) = found else { return "it isn't there".into() };
     let KeyMetadata { modified, version, .. } = record.stamp;
-    let other = tests.iter().find_map(|test| match test {
+    let other = predicates.iter().find_map(|predicate| match predicate {
         Predicate::Value(_, value) if *value != record.value => Some("it has another value".into()),
         Predicate::Modified(_, revision) if *revision != modified => {
             Some(format!("it was set by revision {modified}"))

@@ -1,4 +1,6 @@
-//! The tally of a slot: the votes for each proposed value, and which value can still be chosen.
+//! The vote count that an interactive Paxos lesson shows for one slot of its simulated cluster (the
+//! sandbox). For each proposal, it gives the number of acceptors that have accepted it, and says
+//! whether its value is chosen or can still be chosen.
 
 use serde::Serialize;
 use synod_protocol::{Ballot, Slot};
@@ -7,7 +9,7 @@ use super::client::{NO_OP, drinks, with_article};
 use super::moment::count;
 use super::sandbox::Sandbox;
 
-/// Which value can still win a slot.
+/// The state of the vote in one slot. `values` holds the three highest-numbered proposals.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Tally {
     title: String,
@@ -17,6 +19,7 @@ pub(super) struct Tally {
     values: Vec<Candidate>,
 }
 
+/// One proposal for the slot, and its votes.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Candidate {
     value: String,
@@ -28,10 +31,12 @@ pub(super) struct Candidate {
 pub(super) fn tally(sandbox: &Sandbox, slot: Slot) -> Tally {
     let quorums = &sandbox.cluster().quorums;
     let needed = if sandbox.cast().two_phase { quorums.count() } else { quorums.phase2() };
+
     let candidate = |(ballot, value): (Ballot, String)| {
         let is_won = sandbox.cast().two_phase && value != NO_OP
             || !sandbox.cast().two_phase && sandbox.is_won(slot, ballot);
-        // A chosen value has had its quorum, even if one of those disks is lost.
+        // Show at least a quorum of votes for a chosen value, even if one of the voters' disks was
+        // lost afterwards.
         let votes = sandbox.voters(slot, ballot).len().max(if is_won { needed } else { 0 });
         let note = match sandbox.why_cannot_win(slot, ballot) {
             _ if sandbox.cast().two_phase => "The coordinator has decided so.".to_string(),
@@ -47,6 +52,7 @@ pub(super) fn tally(sandbox: &Sandbox, slot: Slot) -> Tally {
         Candidate { value: sandbox.name(value), ballot: ballot.to_string(), votes, note }
     };
     let mut values: Vec<Candidate> = sandbox.proposals(slot).into_iter().map(candidate).collect();
+
     let title = match sandbox.chosen().get(&slot) {
         Some(_) if sandbox.broken().is_some() => "Agreement is broken".to_string(),
         _ if sandbox.cast().two_phase && !values.is_empty() => format!("The decision: {}", values[0].value),

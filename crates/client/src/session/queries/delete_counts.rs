@@ -1,8 +1,10 @@
-//! Transactions that have deleted very many keys, while learners are still counting those keys.
+//! Tracks transactions that have deleted very many keys. The results of such a transaction include
+//! the number of deleted keys, so they aren't ready until the learners have counted those keys.
 //!
-//! Such a transaction has its outcome, so it leaves the session window and holds up no other write.
-//! It continues as a query for its results, which any learner can answer. If the deadline comes
-//! first, or no learner has the results, the transaction ends without them.
+//! The transaction has already committed, so the session stops treating it as a pending write, and
+//! it doesn't delay other writes. The client instead queries for the results, which any learner can
+//! provide. If the deadline passes first, or no learner has the results, the transaction completes
+//! successfully without them.
 
 use std::time::Duration;
 
@@ -40,7 +42,7 @@ impl<T> DeleteCounts<T> {
         self.grace = grace;
     }
 
-    /// The deadline of the query for a transaction that had this deadline.
+    /// Returns the deadline of the query for results, given the deadline of the transaction.
     pub(super) fn extend_deadline(&self, deadline: Duration) -> Duration {
         deadline.saturating_add(self.grace)
     }
@@ -59,7 +61,8 @@ impl<T> DeleteCounts<T> {
         self.waiting.iter().map(|waiting| waiting.query)
     }
 
-    /// Ends the transaction that waits for `query`, if there is one.
+    /// Completes the transaction that is waiting for the query with the ID `query`, if there is
+    /// one.
     pub(super) fn complete(&mut self, query: u64, results: Option<Results>, effects: &mut Effects<T>) {
         if let Some(index) = self.waiting.iter().position(|waiting| waiting.query == query) {
             let Waiting { reply_to, committed: At { value, slot }, .. } = self.waiting.remove(index);

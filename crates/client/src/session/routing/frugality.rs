@@ -1,22 +1,32 @@
-//! A frugal client keeps one connection, because its process may have thousands of clients.
+//! The routing state of a *frugal* client, which keeps only one connection because its process may
+//! have thousands of clients.
 //!
-//! It proposes through its learner. The proposals still name their user, so the leader schedules
-//! them as fairly as any (A8). It dials proposers for a while if that route keeps failing (I15), or
-//! if it has a backlog, behind which others would wait in the learner's connection.
+//! A frugal client sends its proposals through its learner. The proposals still name their user, so
+//! the leader's fair scheduling applies to them as usual. The client temporarily connects directly
+//! to the proposers in two cases:
 //!
-//! A learner in its own process is its *home*, which it reaches without a socket. It leaves late,
-//! since thousands of handshakes would only add to an overload, and returns when it can.
+//! - Proposals through the learner keep failing. A direct connection lets writes still make
+//!   progress.
+//! - The client has a backlog of writes. The backlog would delay the other clients that share the
+//!   learner's connection to the leader.
+//!
+//! A learner in the client's own process is the client's *home*, and is reached without a socket.
+//! The client waits longer than usual before it fails over from its home, because thousands of
+//! clients that connect elsewhere would only add to an overload. It returns to its home when it
+//! can.
 
 use std::time::Duration;
 
-/// How long a frugal client waits for its home, or for its proposals through a learner.
+/// How long a frugal client tolerates a failure before it opens another connection. This applies to
+/// a home learner that doesn't reply, and to proposals that keep failing through a learner.
 pub(super) const DETOUR_DELAY: Duration = Duration::from_secs(2);
-/// How long it then uses connections to proposers.
+/// How long a frugal client sends proposals directly, before it routes them through its learner
+/// again.
 const DIRECT_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Frugality {
-    /// When the first proposal has failed since a command was last applied.
+    /// When proposals began to fail, or `None` if none has failed since a command was last applied.
     failing_since: Option<Duration>,
     direct_until: Duration,
 }
@@ -27,7 +37,7 @@ impl Frugality {
         now >= self.direct_until
     }
 
-    /// A proposal has timed out, or has found no leader.
+    /// Records that a proposal has timed out, or was refused because it didn't reach a leader.
     pub(super) fn on_failure(&mut self, now: Duration) {
         if now >= *self.failing_since.get_or_insert(now) + DETOUR_DELAY {
             self.go_direct(now);

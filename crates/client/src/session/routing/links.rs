@@ -1,7 +1,8 @@
 //! The client's connections: one record per peer, with its state, its keepalives and its failures.
 //!
-//! A failed connection is dialed again after an exponential backoff with jitter. A dial that is
-//! slow doesn't hold up the next candidate, as in Happy Eyeballs (RFC 8305).
+//! A failed connection is dialed again after an exponential backoff with jitter. Each dial gets a
+//! *head start*, as in Happy Eyeballs (RFC 8305). If the connection isn't up by the end of that
+//! time, the client dials the next candidate in parallel.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +16,11 @@ use crate::session::down_reason::DownReason;
 
 /// If a dial to a proposer takes longer than this, the next proposer is dialed too.
 const PROPOSER_HEAD_START: Duration = Duration::from_millis(150);
-/// The same for learners. It is shorter, because the client can use whichever learner connects
-/// first.
+/// If a dial to a learner takes longer than this, the next learner is dialed too. This is shorter
+/// than for proposers, because the client can use whichever learner connects first.
 const LEARNER_HEAD_START: Duration = Duration::from_millis(5);
-/// What a dial takes between continents, with TLS.
+/// The time that an intercontinental connection needs to be established, including the TLS
+/// handshake.
 pub(super) const LONGEST_DIAL: Duration = Duration::from_millis(1_500);
 
 fn head_start(node: NodeId) -> Duration {
@@ -41,7 +43,7 @@ enum State {
     },
 }
 
-/// Whether a peer can take messages.
+/// Whether messages can be sent to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Availability {
     /// Messages can be sent.
@@ -58,9 +60,9 @@ pub(super) enum Availability {
 struct Link {
     node: NodeId,
     state: State,
-    /// How long a dial is waited for, before another peer is dialed too.
+    /// How long the client waits for a dial to this peer before it also dials another peer.
     head_start: Duration,
-    /// The peer's keepalives and round-trip time, over all its connections.
+    /// The peer's keepalive state and round-trip time, which are kept across reconnects.
     keepalive: Keepalive,
     /// How many dials or connections have failed since the peer's last reply.
     failures: u32,
@@ -68,18 +70,21 @@ struct Link {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Links {
-    /// Sorted by node. A client has few peers and scans them in every step, which is cheaper in a
-    /// vector than in a map.
+    /// The records, sorted by node. A client has few peers and scans all of them very often, which
+    /// is cheaper in a vector than in a map.
     links: Vec<Link>,
     /// The delay before a peer is dialed again.
     backoff: Backoff,
-    /// Why each peer's connection has failed, unless one was made since. For error messages.
+    /// The latest connection error of each peer that hasn't reconnected since. This is used in
+    /// error messages.
     errors: BTreeMap<NodeId, DownReason>,
-    /// Whether peers have answered, and none of them knows its cluster. For error messages.
+    /// Whether peers have responded, but none of them has a cluster ID yet. This is used in error
+    /// messages.
     is_cluster_unknown: bool,
-    /// Why this client refuses the clusters that answer, if it does. For error messages.
+    /// Why this client refuses to use the clusters that respond at its configured addresses, or
+    /// `None` if it doesn't refuse. This is used in error messages.
     refusal: Option<String>,
-    /// The nodes that refuse this client because the cluster files differ, with their reasons.
+    /// The nodes that reject this client's cluster file or certificate, with their reasons.
     mismatches: BTreeMap<NodeId, String>,
 }
 
@@ -108,7 +113,7 @@ impl Links {
 
     fn get_or_insert(&mut self, node: NodeId) -> &mut Link {
         let index = self.links.binary_search_by_key(&node, |link| link.node).unwrap_or_else(|index| {
-            // Keepalives depend on the kind of node, but not on the client's number.
+            // `Keepalive` only needs to know that this end is a client, so any client ID will do.
             let keepalive = Keepalive::new(ClientId(0).into(), node);
             self.links.insert(
                 index,
@@ -119,7 +124,8 @@ impl Links {
         &mut self.links[index]
     }
 
-    /// Gives `node` this much time for a dial, and for the reply to a keepalive.
+    /// Sets the head start of dials to `node` to `time`, and allows at least that long for its
+    /// keepalive replies.
     pub(super) fn wait_longer_for(&mut self, node: NodeId, time: Duration) {
         let link = self.get_or_insert(node);
         link.head_start = time;
@@ -145,7 +151,8 @@ impl Links {
         }
     }
 
-    /// When [`Links::availability`] next changes without an event, or a learner's dial is overdue.
+    /// The next time at which a timer changes [`Links::availability`], or a dial to a learner
+    /// reaches `LONGEST_DIAL`.
     pub(super) fn next_change(&self, now: Duration) -> Option<Duration> {
         let times = self.links.iter().filter_map(|link| match link.state {
             State::Backoff { until } => Some(until),
@@ -197,8 +204,9 @@ impl Links {
         self.get_or_insert(node).state = State::Idle;
     }
 
-    /// A dial or a connection has failed. After the first failure the peer may be dialed soon,
-    /// since its process may have restarted. Each further failure doubles the delay.
+    /// Records that a dial or a connection has failed. After the first failure, the peer may soon
+    /// be dialed again, since its process may just have restarted. Each further failure doubles the
+    /// delay.
     pub(super) fn on_down(&mut self, node: NodeId, why: DownReason, now: Duration, random: &mut Random) {
         self.errors.insert(node, why);
         let backoff = self.backoff;
@@ -218,7 +226,7 @@ impl Links {
         self.errors.get(&node)
     }
 
-    /// Whether a dial to `node` is under way that began before `time`.
+    /// Whether a dial to `node` began before `time` and is still in progress.
     pub(super) fn was_dialing_before(&self, node: NodeId, time: Duration) -> bool {
         matches!(self.state(node), State::Dialing { since } if since < time)
     }
@@ -239,7 +247,8 @@ impl Links {
         self.is_cluster_unknown
     }
 
-    /// Returns the connected peers that must get a keepalive, or whose keepalive has timed out.
+    /// Returns the connected peers that are due to get a keepalive, and those that haven't replied
+    /// to a keepalive in time.
     pub(super) fn poll_keepalives(&mut self, now: Duration) -> Vec<(NodeId, KeepaliveAction)> {
         let mut due = Vec::new();
         for link in &mut self.links {
@@ -264,7 +273,8 @@ impl Links {
         }
     }
 
-    /// A transfer to or from `node` has made progress. Returns the round-trip time to that node.
+    /// Records progress of a transfer (a large message that is arriving slowly) to or from `node`.
+    /// Returns the round-trip time to that node.
     pub(super) fn on_transfer(&mut self, node: NodeId, now: Duration) -> Duration {
         let Some(link) = self.get_mut(node) else { return Duration::ZERO };
         link.keepalive.on_transfer(now);
@@ -276,18 +286,23 @@ impl Links {
         self.connected().filter_map(|link| link.keepalive.round_trip_time()).max().unwrap_or_default()
     }
 
-    /// A node refuses this client because their cluster files differ.
+    /// Records that `node` has rejected this client's cluster file or certificate.
     pub(super) fn on_mismatch(&mut self, node: NodeId, why: String) {
         self.mismatches.insert(node, why);
     }
 
-    /// A learner's reason, if this client's cluster file is wrong: a majority of the learners say
-    /// so, and the others can't be reached. A single learner may have a wrong file itself.
+    /// If this client's cluster file or certificate must be wrong, returns one learner's reason for
+    /// rejecting it.
+    ///
+    /// The client concludes this only if a majority of the learners reject it, and the others can't
+    /// be reached. One rejection isn't enough, because that learner's own cluster file may be
+    /// wrong.
     pub(super) fn mismatch(&self, learners: &[LearnerId]) -> Option<&String> {
-        // Every step asks this.
+        // Fast path: this function is called in every step of the client's event loop.
         if self.mismatches.is_empty() {
             return None;
         }
+
         let nodes = || learners.iter().map(|learner| NodeId::from(*learner));
         let mut reasons = nodes().filter_map(|node| self.mismatches.get(&node));
         let is_majority = reasons.clone().count() * 2 > learners.len();

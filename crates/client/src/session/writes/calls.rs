@@ -1,10 +1,15 @@
-//! The table of writes, and the sliding window of sequence numbers by which the cluster
-//! deduplicates retries.
+//! The table of a session's pending writes, and the sliding window of sequence numbers that the
+//! cluster uses to deduplicate retries.
 //!
-//! This upholds the client's half of S9. A sequence number names one write for ever. The low-water
-//! mark passes a sequence number only when its write has ended, and no sequence number lies a whole
-//! window above the mark. Each write counts its copies that were sent and not refused. If there are
-//! none, the write can't take effect.
+//! A write keeps its sequence number across retries, so it takes effect at most once (rule S9). The
+//! *low-water mark* is the lowest sequence number whose write hasn't completed. The window begins
+//! at that mark, and the client assigns only numbers within the window. For example, with a window
+//! of 4 and write 7 still pending, the client can assign numbers up to 10, even if writes 8 to 10
+//! have completed.
+//!
+//! Each proposal that carries a write is a *copy* of that write, and is identified by a number, its
+//! *tag*. Each write counts its copies that weren't refused. If there are none, the write can't
+//! take effect.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,34 +19,39 @@ use synod_protocol::command::{Call as WireCall, Command, Operation, Outcome, Ses
 
 use crate::outcome::Results;
 
-/// A write's number within this client, in the order of arrival. It is never sent.
+/// A write's ID within this client, assigned in the order of arrival. The ID is never sent to the
+/// cluster.
 pub(in crate::session) type CallId = u64;
 
-/// About how many bytes a write takes in a proposal besides its key and value.
+/// The approximate size of a write in a proposal, excluding its key and value.
 const OVERHEAD_BYTES: usize = 64;
-/// Stands for no proposal. Tags are counted from 1.
+/// The tag of a write that is waiting to be sent. The tags of proposals start at 1.
 const NO_TAG: u64 = 0;
 
-/// One write. Only [`Calls`] changes it; others see it by shared reference, or after its removal.
+/// A pending write. Only [`Calls`] modifies it; other code gets a shared reference, or owns it
+/// after its removal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Call<T> {
     pub(super) operation: Operation<Bytes>,
-    /// Where its result goes. A renewal of the session has none.
+    /// The recipient of the result, or `None` for the automatic writes that keep the session alive
+    /// (renewals).
     pub(super) reply_to: Option<T>,
     pub(super) deadline: Duration,
-    /// Its sequence number in the session, assigned when it is first sent.
+    /// The write's sequence number in the session, assigned when the write is first sent.
     pub(super) sequence: Option<u64>,
-    /// How many proposals carried it and weren't refused.
+    /// How many proposals have carried the write and weren't refused.
     pub(super) unresolved_copies: u32,
-    /// When it was last sent while no other copy was unresolved. Its latency is counted from then.
+    /// The time from which the write's latency is measured: when it was first sent. The time
+    /// restarts if the write is sent again after all its copies were refused.
     pub(super) first_sent_at: Duration,
-    /// The tag of the latest proposal that carries it, or [`NO_TAG`] while it waits to be sent.
+    /// The tag of the latest proposal that carries the write, or [`NO_TAG`] while the write is
+    /// waiting to be sent.
     tag: u64,
-    /// How many of its proposals have timed out.
+    /// How many proposals that carried the write have timed out.
     timeouts: u32,
-    /// Whether its latest refusal was Busy.
+    /// Whether the latest refusal of the write was Busy.
     pub(super) was_busy: bool,
-    /// The results of its transaction, once a learner has sent them.
+    /// For a transaction, its results, once a learner has sent them.
     pub(super) txn_results: Option<Results>,
 }
 
@@ -52,7 +62,8 @@ impl<T> Call<T> {
         (content.map_or(0, |(key, value)| key.len() + value.len()) + OVERHEAD_BYTES) as u64
     }
 
-    /// Whether the user made this write, rather than the session for its own lifecycle.
+    /// Whether the write came from the application. Renewals and `Close` belong to the session's
+    /// own lifecycle.
     pub(super) fn is_from_user(&self) -> bool {
         !matches!(self.operation, Operation::KeepAlive | Operation::Close)
     }
@@ -60,25 +71,31 @@ impl<T> Call<T> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Calls<T> {
-    /// The writes `first_id`, `first_id + 1`, ... An ended write is `None`, but never at the front.
+    /// The writes with the IDs `first_id`, `first_id + 1`, and so on. The entry of a completed
+    /// write is `None`, and is removed once it reaches the front.
     calls: VecDeque<Option<Call<T>>>,
     first_id: CallId,
-    /// The deadlines, earliest first. Some of these writes may have ended, but never the front one.
+    /// The deadlines of the writes, earliest first. The entry of a completed write is removed once
+    /// it reaches the front.
     deadlines: VecDeque<(Duration, CallId)>,
-    /// The writes that were never sent in this session, in order. Some may have ended.
+    /// The writes that were never sent in this session, in order. This may still list writes that
+    /// have completed.
     unsent: VecDeque<CallId>,
     /// The writes that wait for a retry.
     retries: BTreeSet<CallId>,
-    /// The writes with the sequence numbers `low_water_mark`, `low_water_mark + 1`, ... An ended
-    /// write is `None`, but never at the front.
+    /// The writes with the sequence numbers `low_water_mark`, `low_water_mark + 1`, and so on. The
+    /// entry of a completed write is `None`, and is removed once it reaches the front.
     window: VecDeque<Option<CallId>>,
-    /// All writes with lower sequence numbers have ended. Every command carries this mark.
+    /// All writes with lower sequence numbers have completed. Every command carries this mark to
+    /// the cluster.
     low_water_mark: u64,
-    /// The limit of the length of `window`.
+    /// The maximum length of `window`.
     window_size: u64,
-    /// The bytes of the writes that were sent and wait for a reply, not for a retry.
+    /// The total size of the writes that were sent and are waiting for a reply. Writes that are
+    /// queued for a retry don't count.
     in_flight_bytes: u64,
-    /// The writes from this one on aren't sent yet, because a query must be answered before them.
+    /// Writes with this ID or a higher one are held back until a query is answered, such as the
+    /// query for a watch's start revision.
     paused_from: CallId,
 }
 
@@ -128,6 +145,7 @@ impl<T> Calls<T> {
         };
         self.calls.push_back(Some(call));
         self.unsent.push_back(id);
+
         // The new deadline is nearly always the latest, so the search begins at the back.
         let later = self.deadlines.iter().rev().take_while(|(other, _)| *other > deadline).count();
         self.deadlines.insert(self.deadlines.len() - later, (deadline, id));
@@ -180,12 +198,12 @@ impl<T> Calls<T> {
         !self.retries.is_empty() || (has_new && (self.window.len() as u64) < self.window_size)
     }
 
-    /// Whether any sequence number waits for its reply.
+    /// Whether any write that was sent is waiting for its reply.
     pub(super) fn awaits_replies(&self) -> bool {
         !self.window.is_empty()
     }
 
-    /// The sequence numbers that wait for their replies, with their writes.
+    /// The sequence number and the ID of each write that is waiting for its reply.
     pub(super) fn awaited(&self) -> impl Iterator<Item = (u64, CallId)> + '_ {
         (self.low_water_mark..).zip(&self.window).filter_map(|(sequence, id)| Some((sequence, (*id)?)))
     }
@@ -204,6 +222,7 @@ impl<T> Calls<T> {
         if !self.has_ready() {
             return None;
         }
+
         let id = self.unsent.pop_front()?;
         let sequence = self.low_water_mark + self.window.len() as u64;
         self.window.push_back(Some(id));
@@ -234,8 +253,8 @@ impl<T> Calls<T> {
         timeouts
     }
 
-    /// Queues the write for a retry under the same sequence number, if the proposal `tag` carries
-    /// its latest copy. Returns whether it did.
+    /// Queues the write for a retry under the same sequence number, and returns true. Does nothing
+    /// and returns false unless the proposal `tag` carries the write's latest copy.
     pub(super) fn requeue(&mut self, id: CallId, tag: u64) -> bool {
         let Some(call) = self.get_mut(id).filter(|call| call.tag == tag) else { return false };
         call.tag = NO_TAG;
@@ -244,8 +263,8 @@ impl<T> Calls<T> {
         true
     }
 
-    /// The proposal `tag` has timed out. If that requeues the write, returns how many of its
-    /// proposals have timed out.
+    /// Handles the timeout of the proposal `tag`. If that proposal carries the write's latest copy,
+    /// queues the write for a retry, and returns how often the write has timed out.
     pub(super) fn on_timeout(&mut self, id: CallId, tag: u64) -> Option<u32> {
         if !self.requeue(id, tag) {
             return None;
@@ -263,8 +282,8 @@ impl<T> Calls<T> {
         self.requeue(id, tag);
     }
 
-    /// A copy of the write found its session gone, and did nothing. If it was the only copy, the
-    /// write may move to a new session.
+    /// Records that a copy of the write had no effect because its session had ended. If that was
+    /// the only copy, the write can safely move to a new session.
     pub(super) fn on_no_session(&mut self, id: CallId) {
         if let Some(call) = self.get_mut(id).filter(|call| call.unresolved_copies == 1) {
             call.unresolved_copies = 0;
@@ -282,8 +301,8 @@ impl<T> Calls<T> {
         self.get(id).is_some_and(|call| call.operation.borrowed().matches_outcome(outcome))
     }
 
-    /// Removes a write that has ended. The low-water mark passes its sequence number once all
-    /// writes with lower ones have ended too.
+    /// Removes a write that has completed, and advances the low-water mark to the next pending
+    /// write.
     pub(super) fn remove(&mut self, id: CallId) -> Option<Call<T>> {
         let offset = self.offset(id)?;
         let call = self.calls.get_mut(offset)?.take()?;
@@ -292,6 +311,7 @@ impl<T> Calls<T> {
         }
         self.trim_fronts();
         self.retries.remove(&id);
+
         if let Some(sequence) = call.sequence {
             self.window[(sequence - self.low_water_mark) as usize] = None;
             while self.window.front().is_some_and(Option::is_none) {
@@ -317,20 +337,21 @@ impl<T> Calls<T> {
         self.deadlines.front().map(|(deadline, _)| *deadline)
     }
 
-    /// Removes and returns a write whose deadline has come.
+    /// Removes and returns a write whose deadline has passed.
     pub(super) fn take_expired(&mut self, now: Duration) -> Option<Call<T>> {
         let (_, id) = *self.deadlines.front().filter(|(deadline, _)| *deadline <= now)?;
         self.remove(id)
     }
 
-    /// Starts over for a new session. Removes and returns the writes that may have taken effect in
-    /// the old one, and that session's own. The others lose their sequence numbers, and keep their
-    /// order.
+    /// Resets the table for a new session. Removes and returns the writes that may have taken
+    /// effect in the old session, as well as that session's renewals and `Close`. The remaining
+    /// writes lose their sequence numbers but keep their order.
     pub(super) fn reset(&mut self) -> Vec<Call<T>> {
         self.window.clear();
         self.retries.clear();
         self.low_water_mark = 1;
         self.in_flight_bytes = 0;
+
         let (mut ended, mut unsent) = (Vec::new(), VecDeque::new());
         for (id, entry) in (self.first_id..).zip(&mut self.calls) {
             ended.extend(entry.take_if(|call| call.unresolved_copies > 0 || !call.is_from_user()));
@@ -339,6 +360,7 @@ impl<T> Calls<T> {
                 unsent.push_back(id);
             }
         }
+
         self.unsent = unsent;
         self.trim_fronts();
         ended
@@ -352,6 +374,7 @@ impl<T> Calls<T> {
             "S9: {length} sequence numbers from {mark} on exceed the window of {}",
             self.window_size
         );
+
         for (sequence, id) in self.awaited() {
             let assigned = self.get(id).and_then(|call| call.sequence);
             assert_eq!(
@@ -360,6 +383,7 @@ impl<T> Calls<T> {
                 "S9: write {id} has lost its sequence number; the mark is {mark}"
             );
         }
+
         let bytes: u64 = self.iter().filter(|call| call.tag != NO_TAG).map(Call::bytes).sum();
         assert_eq!(
             bytes, self.in_flight_bytes,

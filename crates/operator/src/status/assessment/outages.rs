@@ -1,4 +1,5 @@
-//! Whether reads and writes work at this moment, and why not.
+//! The part of the assessment that determines whether reads and writes work at this moment, and
+//! finds the reason if they don't.
 
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::Status;
@@ -22,7 +23,8 @@ pub(super) fn service(facts: &Facts, table: &ClusterStatus, topology: &Topology<
         .or_else(|| no_quorum(facts, table))
         .or_else(|| no_write_path(facts, table, topology));
 
-    // Without a leader, a read waits forever for any slot that has a vote and isn't applied.
+    // A read waits until the learner has applied the highest slot that has a vote. Without a
+    // leader, a learner that is behind that slot would wait forever.
     let highest_vote = acceptors(working).filter_map(|node| match facts.status(node) {
         Some(Status::Acceptor(acceptor)) => Some(acceptor.highest),
         _ => None,
@@ -42,7 +44,7 @@ pub(super) fn service(facts: &Facts, table: &ClusterStatus, topology: &Topology<
     if outages.is_empty() && !can_read {
         let text =
             format!("no learner reaches the {} acceptors that a read needs", facts.cluster.quorums.phase1());
-        outages.push(with_start(facts, ProblemKind::NoReadQuorum, text, acceptors(&facts.down())));
+        outages.push(outage_until_started(facts, ProblemKind::NoReadQuorum, text, acceptors(&facts.down())));
     }
     if is_full {
         let full = ProblemKind::StoreFull.at(Impact::Outage, "the storage quota is used up");
@@ -52,7 +54,8 @@ pub(super) fn service(facts: &Facts, table: &ClusterStatus, topology: &Topology<
 }
 
 fn is_store_full(facts: &Facts, table: &ClusterStatus) -> bool {
-    // A learner that is cut off may still report a quota that has been raised since.
+    // Ignore a learner whose quota differs from the current one. It may be partitioned from the
+    // others, and not know that the quota was raised.
     let has_refused = |node| {
         let Some(Status::Learner(learner)) = facts.status(node) else { return false };
         learner.total.map(|it| it.most_bytes) == table.total.map(|it| it.most_bytes)
@@ -105,19 +108,30 @@ fn no_quorum(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
     } else if acceptors(&down).next().is_none() && !waiting.is_empty() {
         ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(waiting.join("; "))
     } else {
-        with_start(facts, ProblemKind::NoQuorum, text, acceptors(&down))
+        outage_until_started(facts, ProblemKind::NoQuorum, text, acceptors(&down))
     })
 }
 
-/// A write needs a leader that reaches both a quorum and a learner, which answers the client.
+/// Finds the reason why writes fail although a quorum can vote. A write needs a leader that reaches
+/// both a quorum and a learner, because the learner answers the client.
 fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) -> Option<Problem> {
     let working = &topology.members.working;
     let down = facts.down();
     if learners(working).next().is_none() {
-        return Some(with_start(facts, ProblemKind::NoLearner, "1 learner is needed", learners(&down)));
+        return Some(outage_until_started(
+            facts,
+            ProblemKind::NoLearner,
+            "1 learner is needed",
+            learners(&down),
+        ));
     }
     if proposers(working).next().is_none() {
-        return Some(with_start(facts, ProblemKind::NoProposer, "1 proposer is needed", proposers(&down)));
+        return Some(outage_until_started(
+            facts,
+            ProblemKind::NoProposer,
+            "1 proposer is needed",
+            proposers(&down),
+        ));
     }
 
     let leads =
@@ -128,7 +142,7 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
     let mut candidates = Vec::from_iter(proposers(working).filter(has_quorum));
     if candidates.is_empty() {
         let text = "no proposer reaches a quorum of acceptors that can vote";
-        return Some(with_start(
+        return Some(outage_until_started(
             facts,
             ProblemKind::NoProposer,
             text,
@@ -139,7 +153,7 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
     candidates.retain(|node| learners(working).any(|learner| topology.is_linked(*node, learner)));
     if candidates.is_empty() {
         let text = "the learners are cut off from every proposer that could lead";
-        return Some(with_start(
+        return Some(outage_until_started(
             facts,
             ProblemKind::NoLearner,
             text,
@@ -155,8 +169,8 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
     (!candidates.into_iter().any(leads)).then(|| ProblemKind::NoLeader.at(Impact::Outage, text))
 }
 
-/// An outage that may end if one of the members that are `down` is started.
-fn with_start(
+/// An outage whose remedy is to start one of the members that are `down`.
+fn outage_until_started(
     facts: &Facts,
     kind: ProblemKind,
     text: impl Into<String>,

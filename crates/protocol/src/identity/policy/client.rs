@@ -1,4 +1,9 @@
-//! The policy for clients. They have no data, and so can outlive their cluster.
+//! The rules by which a client chooses its first cluster, and later moves to a cluster that has
+//! replaced it. A client has no data, so it can outlive its cluster.
+//!
+//! A client's *seeds* are the addresses that it was configured with: the members in its cluster
+//! file, or its endpoints. The manual gives examples of these rules in `guarantees.md`, under
+//! "Which cluster answers".
 
 use std::collections::BTreeSet;
 
@@ -8,68 +13,70 @@ use crate::cluster::Cluster;
 use crate::identity::{ClusterName, Introduction, Layout, Profile, Sightings};
 use crate::ids::{ClientId, ClusterId, NodeId};
 
-/// How many of its former clusters a client remembers (I14).
+/// How many of its former clusters a client remembers. The limit keeps memory bounded (I14).
 const MAX_FORMER: usize = 16;
 
 /// Nodes with their addresses.
 #[derive(Clone, Debug)]
-struct Places(Vec<(NodeId, String)>);
+struct NodeAddresses(Vec<(NodeId, String)>);
 
-impl Places {
+impl NodeAddresses {
     fn addresses(&self) -> BTreeSet<&str> {
         self.0.iter().map(|(_, address)| address.as_str()).collect()
     }
 
-    /// The addresses that a firewall must open to clients.
-    fn open_addresses(&self) -> BTreeSet<&str> {
+    /// The addresses that clients must be able to reach. A firewall may block the acceptors.
+    fn client_facing_addresses(&self) -> BTreeSet<&str> {
         let open = self.0.iter().filter(|(node, _)| !matches!(node, NodeId::Acceptor(_)));
         open.map(|(_, address)| address.as_str()).collect()
     }
 
-    /// Whether `holds` is true of more than half of the addresses, or of the open ones.
+    /// Whether `holds` is true for more than half of all addresses, or for more than half of the
+    /// addresses that clients must be able to reach.
     fn are_mostly(&self, holds: impl Fn(&str) -> bool) -> bool {
-        [self.addresses(), self.open_addresses()]
+        [self.addresses(), self.client_facing_addresses()]
             .iter()
             .any(|all| all.iter().filter(|address| holds(address)).count() * 2 > all.len())
     }
 }
 
-/// What a client knows: what it was given, and what it has chosen.
+/// A client's configuration, and the clusters that it has chosen so far.
 #[derive(Clone, Debug)]
 pub struct ClientKnowledge {
-    /// The name in its cluster file. Endpoints have none.
+    /// The name in the client's cluster file. `None` if the client was given endpoints instead.
     file_name: Option<ClusterName>,
-    /// The members in its file, or its endpoints.
-    seeds: Places,
+    /// The members in the client's cluster file, or its endpoints.
+    seeds: NodeAddresses,
     own: Option<Profile>,
-    /// The clusters that it has left, the latest first.
+    /// The clusters that the client has left, the latest first.
     former: Vec<Profile>,
-    /// The name of its first cluster.
+    /// The name of the client's first cluster.
     first_name: Option<ClusterName>,
-    /// Whether it has chosen on a minority of its seeds.
+    /// Whether the client chose a cluster that had only a minority of the seeds.
     has_few_seeds: bool,
-    /// Whether its cluster has listed none of its seeds, as behind a tunnel. What answers at the
-    /// roster's addresses then says nothing about the cluster.
-    is_translated: bool,
-    /// Where those seeds have led that the roster spells in another way. A name that is given to
-    /// a new host thus takes the place of the old one's IP address.
-    spellings: Sightings,
+    /// Whether the chosen cluster's roster listed none of the seeds, as happens behind a tunnel.
+    /// Answers from the roster's addresses then say nothing about the cluster.
+    is_tunneled: bool,
+    /// The socket addresses to which the seeds have resolved, for the seeds that don't appear
+    /// literally in the roster. They link a seed's host name to an IP address in the roster. If the
+    /// name is later given to a new host, that host counts as answering at the roster's address.
+    seed_sockets: Sightings,
 }
 
 impl ClientKnowledge {
-    /// Stands for whichever member answers at an endpoint.
+    /// A placeholder id for the unknown member that answers at an endpoint.
     pub const ANY_MEMBER: NodeId = NodeId::Client(ClientId(0));
 
     fn new<'a>(file_name: Option<ClusterName>, seeds: impl Iterator<Item = (NodeId, &'a str)>) -> Self {
         ClientKnowledge {
             file_name,
-            seeds: Places(seeds.map(|(node, address)| (node, address.into())).collect()),
+            seeds: NodeAddresses(seeds.map(|(node, address)| (node, address.into())).collect()),
             own: None,
             former: Vec::new(),
             first_name: None,
             has_few_seeds: false,
-            is_translated: false,
-            spellings: Sightings::default(),
+            is_tunneled: false,
+            seed_sockets: Sightings::default(),
         }
     }
 
@@ -83,18 +90,19 @@ impl ClientKnowledge {
         ClientKnowledge::new(None, addresses.iter().map(|address| (Self::ANY_MEMBER, address.as_str())))
     }
 
-    /// Its cluster, once it has one.
+    /// The client's cluster, once it has chosen one.
     pub fn own(&self) -> Option<&Profile> {
         self.own.as_ref()
     }
 
-    /// The nodes and addresses that it was given.
+    /// The nodes and addresses with which the client was configured.
     pub fn seeds(&self) -> &[(NodeId, String)] {
         &self.seeds.0
     }
 
-    /// The seeds at which the intended cluster may appear, if this client chose another one on a
-    /// minority of its seeds. Each address is listed once.
+    /// If the client chose a cluster that had only a minority of the seeds, returns the seeds
+    /// outside that cluster's roster. The intended cluster may still appear there. Each address is
+    /// listed once.
     pub fn doubtful_seeds(&self) -> Vec<(NodeId, String)> {
         if !self.has_few_seeds {
             return Vec::new();
@@ -103,13 +111,14 @@ impl ClientKnowledge {
         self.seeds.0.iter().filter(|(_, address)| covered.insert(address.as_str())).cloned().collect()
     }
 
-    /// What a new round of questions begins with.
+    /// The initial sightings for a new survey of the addresses. They contain no answers, only the
+    /// remembered socket addresses of the seeds.
     pub fn new_sightings(&self) -> Sightings {
-        self.spellings.clone()
+        self.seed_sockets.clone()
     }
 
-    /// Whether a process serves just the cluster that the file describes. A new client then needs
-    /// to ask nobody else.
+    /// Whether `introduction` reports a quorum, and exactly the name and members in the client's
+    /// cluster file. A new client then doesn't need to ask any other process.
     pub fn is_described_by(&self, introduction: &Introduction) -> bool {
         let layout = || Layout::of(self.seeds.0.iter().map(|(node, address)| (*node, address.as_str())));
         introduction.has_quorum
@@ -117,8 +126,8 @@ impl ClientKnowledge {
             && introduction.layout == layout()
     }
 
-    /// Takes this cluster if it has none yet, and otherwise a newer roster of its own. Returns
-    /// whether that is news.
+    /// Adopts `cluster` if the client has no cluster yet. Otherwise merges a newer roster of the
+    /// client's own cluster. Returns whether the cluster or its roster is new.
     pub fn bind(&mut self, cluster: &Profile) -> bool {
         match &mut self.own {
             Some(own) => own.merge(cluster),
@@ -130,29 +139,28 @@ impl ClientKnowledge {
         }
     }
 
-    /// Carries out a verdict to move, which was reached from `seen`.
+    /// Carries out a `Verdict::Move` that the policy reached from `seen`.
     pub fn move_to(&mut self, cluster: ClusterId, ground: Ground, seen: &Sightings) {
         let mut new = seen.profile(cluster).expect("S13: a verdict names a cluster that was seen").clone();
-        // Releases before 0.1.3 don't tell their names.
-        new.name = new.name.or_else(|| self.usual_name().cloned());
+        // Releases before 0.1.3 don't report their cluster's name.
+        new.name = new.name.or_else(|| self.original_name().cloned());
 
         let seeds = self.seeds.addresses();
         if matches!(ground, Ground::MostAddresses | Ground::FewAddresses) {
             self.first_name.clone_from(&new.name);
             self.has_few_seeds = ground == Ground::FewAddresses;
-            self.is_translated =
-                new.rosters.now.is_known() && !seeds.iter().any(|seed| seen.lists(&new, seed));
+            self.is_tunneled = new.rosters.now.is_known() && !seeds.iter().any(|seed| seen.lists(&new, seed));
         }
 
-        self.spellings = seen.sockets_of(&(&seeds - &new.addresses()));
+        self.seed_sockets = seen.sockets_of(&(&seeds - &new.addresses()));
         if let Some(old) = self.own.replace(new) {
             self.former.insert(0, old);
             self.former.truncate(MAX_FORMER);
         }
     }
 
-    /// The name in its file, or else of its first cluster.
-    fn usual_name(&self) -> Option<&ClusterName> {
+    /// The name in the client's cluster file, or else the name of its first cluster.
+    fn original_name(&self) -> Option<&ClusterName> {
         self.file_name.as_ref().or(self.first_name.as_ref())
     }
 
@@ -164,11 +172,13 @@ impl ClientKnowledge {
         let Some(mut own) = self.own.clone() else { return self.choose_first(seen) };
         seen.profile(own.id).inspect(|reported| _ = own.merge(reported));
 
-        // A file's addresses are dialed, while an endpoint only tells the roster's.
-        let members = if self.is_translated && self.file_name.is_some() || !own.rosters.now.is_known() {
+        // Find the addresses at which this client reaches its cluster. Behind a tunnel, a client
+        // with a cluster file dials the file's addresses. A client with endpoints uses them only to
+        // learn the roster, and dials the roster's addresses.
+        let members = if self.is_tunneled && self.file_name.is_some() || !own.rosters.now.is_known() {
             self.seeds.clone()
         } else {
-            Places(own.rosters.now.nodes().map(|(node, address)| (*node, address.clone())).collect())
+            NodeAddresses(own.rosters.now.nodes().map(|(node, address)| (*node, address.clone())).collect())
         };
         let addresses = members.addresses();
         let others = || seen.clusters().filter(|other| other.id != own.id);
@@ -180,19 +190,22 @@ impl ClientKnowledge {
             return Verdict::Stay;
         }
 
+        // The client's cluster can't serve, so look for a cluster that has replaced it.
         let intruders = || others().filter(|other| seen.count_at(other, &addresses) > 0);
         let replacements = || others().filter(|other| self.may_replace(&own, &members, other, seen));
-        let has_arrived =
+        let is_confirmed =
             |other: &Profile| seen.has_quorum(other) && !self.may_be_abandoned(&own, &members, other, seen);
-        match replacements().max_by_key(|other| has_arrived(other)) {
-            Some(other) if has_arrived(other) => Verdict::Move(other.id, Ground::Replacement),
+        match replacements().max_by_key(|other| is_confirmed(other)) {
+            Some(other) if is_confirmed(other) => Verdict::Move(other.id, Ground::Replacement),
             Some(_) => Verdict::Wait(Reason::TooFewAnswers),
             None if intruders().next().is_none() => Verdict::Stay,
             None => {
                 let found = Found::at(&addresses, intruders(), seen);
                 let reason = Reason::TakenAddresses(own.clone().into(), found);
 
-                // A stranger on a dead member's host explains no outage. A namesake may.
+                // An unrelated cluster on a dead member's host doesn't explain the outage, so the
+                // client's cluster may still return. A cluster with the same name, or a restored
+                // copy, may have replaced it.
                 let is_replaced = seen.profile(own.id).is_none()
                     && intruders()
                         .any(|it| it.may_be_called(own.name.as_ref()) || self.is_restored(&own, it));
@@ -213,12 +226,15 @@ impl ClientKnowledge {
             Err(verdict) => return verdict,
         };
 
-        // A change of members or a recovery explains why the other seeds aren't its own.
+        // A membership change or a recovery would explain why the best cluster has only a minority
+        // of the seeds.
         let is_unexplained = best.rosters.now.number == 1 && !best.is_recovered();
-        let mut silent = self.seeds.open_addresses();
+        let mut silent = self.seeds.client_facing_addresses();
         silent.retain(|seed| seen.is_silent(seed));
 
-        // A file describes one cluster in full. Endpoints may be tunnels, or have a stray entry.
+        // A cluster file lists exactly one cluster, so any silent seed may hide the intended
+        // cluster. Endpoints may be tunnels or include a stray entry, so they need stronger
+        // evidence.
         let may_hide_another = match self.file_name {
             Some(_) => !silent.is_empty(),
             None => {
@@ -233,16 +249,23 @@ impl ClientKnowledge {
         Verdict::Move(best.id, Ground::FewAddresses)
     }
 
-    /// Whether `other` may be the hosts that a restore left behind. Their roster still lists the
-    /// surviving hosts, so only their answers count. A cluster doesn't record all of its ancestors,
-    /// so this applies to every cluster whose relation to `own` is unknown.
-    fn may_be_abandoned(&self, own: &Profile, members: &Places, other: &Profile, seen: &Sightings) -> bool {
+    /// Whether `other` may consist of the old hosts that a restore left behind. Their roster still
+    /// lists the hosts that were restored, so only the addresses at which `other` really answers
+    /// count. A cluster doesn't record all of its ancestors, so this check applies to every cluster
+    /// whose relation to `own` is unknown.
+    fn may_be_abandoned(
+        &self,
+        own: &Profile,
+        members: &NodeAddresses,
+        other: &Profile,
+        seen: &Sightings,
+    ) -> bool {
         // `may_replace` has its own rule for the predecessors of a recovery.
         let is_explained = other.is_loaded_from(own) || self.is_predecessor(own, other);
         !is_explained && !members.are_mostly(|address| seen.is_at(other, address))
     }
 
-    /// Whether a recovery has given up `other`, for `own` or for a former cluster.
+    /// Whether a recovery replaced `other` with `own`, or with one of the client's former clusters.
     fn is_predecessor(&self, own: &Profile, other: &Profile) -> bool {
         self.former
             .iter()
@@ -255,27 +278,33 @@ impl ClientKnowledge {
         self.former.iter().chain([own]).any(|it| other.is_restore_of(it))
     }
 
-    /// Whether `other` has taken the place of `own`, which is at the addresses of `members`.
-    fn may_replace(&self, own: &Profile, members: &Places, other: &Profile, seen: &Sightings) -> bool {
-        // From here, the addresses that an endpoint announces may always have led elsewhere.
-        if self.is_translated && self.file_name.is_none() && seen.count_at(own, &self.seeds.addresses()) > 0 {
+    /// Whether `other` may have taken the place of `own`, whose addresses are those of `members`.
+    fn may_replace(&self, own: &Profile, members: &NodeAddresses, other: &Profile, seen: &Sightings) -> bool {
+        // The client's cluster still answers at an endpoint that its roster doesn't list. From the
+        // client's network, the roster's addresses may always have led to another cluster.
+        if self.is_tunneled && self.file_name.is_none() && seen.count_at(own, &self.seeds.addresses()) > 0 {
             return false;
         }
 
-        let answers_at_most = members.are_mostly(|address| seen.is_at(other, address));
+        let answers_at_majority = members.are_mostly(|address| seen.is_at(other, address));
         if self.is_predecessor(own, other) {
-            // Dropped members that return take nobody back. The end of a rehearsal does: somebody
-            // has started the predecessor where its successor was.
-            let was_renamed = !own.may_be_called(self.usual_name())
+            // The client doesn't go back just because members that the recovery dropped have
+            // returned. It goes back at the end of a rehearsed recovery, when an operator has
+            // started the predecessor where the successor was running.
+            let was_renamed = !own.may_be_called(self.original_name())
                 && self.has_most_seeds(other, seen)
                 && seen.count_at(other, &members.addresses()) > 0;
-            return other.may_be_called(self.usual_name()) && (answers_at_most || was_renamed);
+            return other.may_be_called(self.original_name()) && (answers_at_majority || was_renamed);
         }
 
+        // Any other cluster qualifies in three cases. It has the current name and most of the
+        // member addresses. Or it has the original name, which `own` lacks, and most of the seeds.
+        // Or it was restored from the client's history, and answers at most of the addresses.
         let has_name = other.may_be_called(own.name.as_ref());
-        let has_usual_name = !own.may_be_called(self.usual_name()) && other.may_be_called(self.usual_name());
+        let has_original_name =
+            !own.may_be_called(self.original_name()) && other.may_be_called(self.original_name());
         has_name && members.are_mostly(|address| seen.has(other, address))
-            || has_usual_name && self.has_most_seeds(other, seen)
-            || self.is_restored(own, other) && answers_at_most
+            || has_original_name && self.has_most_seeds(other, seen)
+            || self.is_restored(own, other) && answers_at_majority
     }
 }

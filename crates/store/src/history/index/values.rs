@@ -1,24 +1,26 @@
-//! Reads the values to which the index refers. A few values are read without their whole page.
+//! Reads the values to which the history's index refers. If only a few values of a page on disk are
+//! needed, they are read individually instead of reading the whole page.
 
 use bytes::Bytes;
 
 use super::entry::{ValueLocation, checksum};
 use crate::history::{History, HistoryEntry, HistoryReadError, PAGE_BYTES, Page, PageHeader, SeekTarget};
 
-/// After this many values of one page, the whole page is read.
+/// The maximum number of values that are read individually from one page. For a further value, the
+/// whole page is read.
 const MAX_PARTS_PER_PAGE: usize = 8;
 /// The fixed cost of one read, expressed as bytes.
 const READ_COST_BYTES: u64 = 4 << 10;
 /// The number of pages that are kept for later requests.
 const CACHED_PAGES: usize = 4;
 
-/// Reads values for one request. It is quickest if their locations are in order.
+/// Reads values for one request. Reading is fastest if the locations are in ascending order.
 #[derive(Debug)]
 pub struct ValueReader<'a> {
     history: &'a History,
     /// The last page that was read whole.
     page: Option<Page>,
-    /// The last page of which single values were read, and their number.
+    /// The last page from which values were read individually, and the number of those values.
     parts: Option<(PageHeader, usize)>,
     /// The cost of all reads so far.
     pub(super) read_bytes: u64,
@@ -28,7 +30,9 @@ fn contains(page: &PageHeader, location: ValueLocation) -> bool {
     (page.from.spot..page.to.spot).contains(&location.at)
 }
 
-/// The offset is only a hint, since a backfill may have replaced the page with one of a peer.
+/// Finds a value in its page. Tries the location's offset first, and searches the page if the
+/// checksum doesn't confirm the value. The offset can be wrong because the page may have been
+/// replaced by a copy from another learner, whose pages have different boundaries.
 fn value_in(page: &Page, location: ValueLocation) -> Option<Bytes> {
     if location.checksum != 0
         && let Some(value) = page.body.get(location.offset..location.offset + location.bytes)
@@ -48,7 +52,7 @@ impl<'a> ValueReader<'a> {
         ValueReader { history, page: None, parts: None, read_bytes: 0 }
     }
 
-    /// Returns a value. It may share the memory of a whole page, so copy it to keep it.
+    /// Returns a value. The result may keep a whole page in memory, so copy it before storing it.
     pub fn read(&mut self, location: ValueLocation) -> Result<Bytes, HistoryReadError> {
         if location.bytes == 0 {
             return Ok(Bytes::new());
@@ -72,7 +76,9 @@ impl<'a> ValueReader<'a> {
         self.history.index.lock().cached_pages.iter().find(|page| contains(&page.head, location)).cloned()
     }
 
-    /// `None` if the whole page should be read. That read also reports errors and corruption.
+    /// Reads one value from the store without reading its whole page. Returns `None` if the caller
+    /// should read the whole page instead. An I/O error or a wrong checksum also gives `None`,
+    /// because reading the page will report any real problem.
     fn read_part(&mut self, location: ValueLocation) -> Option<Bytes> {
         let count = self.parts.filter(|(page, _)| contains(page, location)).map_or(0, |(_, count)| count);
         if location.checksum == 0 || count == MAX_PARTS_PER_PAGE {
@@ -90,7 +96,8 @@ impl<'a> ValueReader<'a> {
         let page = self.history.stored_page(SeekTarget::At(location.at))?;
         self.read_bytes += page.head.bytes;
 
-        // A page with a large value would take too much memory.
+        // Cache the page, unless a large value has made it so big that it would take too much
+        // memory.
         if page.head.bytes <= 2 * PAGE_BYTES.get() {
             let cached = &mut self.history.index.lock().cached_pages;
             cached.truncate(CACHED_PAGES - 1);

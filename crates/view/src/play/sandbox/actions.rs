@@ -1,5 +1,13 @@
-//! Applies moves to the sandbox: delivers or drops messages; kills, starts, pauses, partitions and
-//! wipes processes; and advances the clock of one process.
+//! Applies the user's actions to the sandbox, which is the simulated cluster of the interactive
+//! Paxos lessons. One action is called a *move*. A move can:
+//!
+//! - deliver or drop a message;
+//! - kill, start, pause, partition or wipe a process;
+//! - send a client's request;
+//! - advance the clock of one process.
+//!
+//! A *moment* is one step of a lesson, and consists of one or more moves. A *visible* message is a
+//! message that the diagram shows, and that only a move delivers.
 
 use std::collections::BTreeSet;
 
@@ -12,29 +20,31 @@ use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{AcceptorId, Ballot, ClientId, DiskId, NodeId, Roster};
 
 use super::Sandbox;
-use super::narration::{self, Delivered};
+use super::narration::{self, BeforeDelivery, Delivered};
 use crate::play::actor::{Actor, Disk, Sent};
 use crate::play::envelope::{Envelope, Fate};
 use crate::play::mistake::Mistake;
 use crate::play::moment::{Deed, Mark, Moment, merge};
 use crate::play::moves::{Delivery, InvalidMove, Move};
 
-/// The operator, who changes members.
+/// The client id under which the sandbox requests membership changes, as an operator would.
 const OPERATOR: ClientId = ClientId(u64::MAX - 1);
 
-/// How long `wait` lets time pass for one process if nothing happens, in milliseconds.
+/// The longest time that a `wait` move lets pass for one process, in milliseconds.
 const MAX_WAIT_MS: u64 = 2_000;
 
-/// Between two moves of one moment.
+/// The time in the diagram between two moves of the same moment.
 const MOVE_SPACING: f64 = 0.28;
 
 impl Sandbox {
-    /// Plays the moves of one moment. The error says what is wrong with a move; the sandbox must
-    /// then be discarded.
+    /// Plays one moment, given as moves separated by spaces, and returns its commentary. An error
+    /// says what is wrong with a move. After an error, the sandbox must be discarded, because
+    /// earlier moves of the moment have already taken effect.
     pub(crate) fn play(&mut self, moment: &str) -> Result<Moment, String> {
         self.at += 1.0;
         self.played.push(moment.to_string());
         let (start, was_broken) = (self.at, self.broken.is_some());
+
         let mut narrated: Vec<Moment> = Vec::new();
         for text in moment.split_whitespace() {
             let next: Move = text.parse().map_err(|error: InvalidMove| error.to_string())?;
@@ -42,6 +52,9 @@ impl Sandbox {
             self.at += MOVE_SPACING;
         }
         self.at = self.at.max(start + MOVE_SPACING) - MOVE_SPACING;
+
+        // If this moment has caused two values to be chosen for one slot, narrate that instead of
+        // the individual moves.
         let narrated = merge(narrated).ok_or("a moment needs a move")?;
         Ok(match self.broken.clone().filter(|_| !was_broken) {
             Some(why) => Moment {
@@ -54,7 +67,7 @@ impl Sandbox {
         })
     }
 
-    /// Plays moments, one after the other.
+    /// Plays several moments in order.
     pub(crate) fn play_all(&mut self, moments: &[String]) -> Result<Vec<Moment>, String> {
         let play =
             |moment: &String| self.play(moment).map_err(|why| format!("moment {}: {why}", self.played.len()));
@@ -87,7 +100,7 @@ impl Sandbox {
         }
     }
 
-    /// A node that the move names and the sandbox doesn't have.
+    /// A node that the move names, but that doesn't exist in this sandbox.
     fn unknown_node(&self, next: &Move) -> Option<NodeId> {
         let named: Vec<NodeId> = match next {
             Move::Deliver { from, to, .. } | Move::Cut(from, to) | Move::Mend(from, to) => vec![*from, *to],
@@ -109,6 +122,8 @@ impl Sandbox {
         named.into_iter().find(|node| !nodes.contains(node))
     }
 
+    /// Delivers, drops or duplicates a message in flight from `from` to `to`. `number` selects the
+    /// message, where 1 is the oldest.
     fn deliver(
         &mut self,
         from: NodeId,
@@ -123,25 +138,31 @@ impl Sandbox {
             found.ok_or_else(|| format!("no such message is on its way from {from} to {to}"))?;
         let (message, summary, drinks, sent) =
             (envelope.message.clone(), envelope.summary, envelope.drinks.clone(), envelope.sent);
+
         if self.processes.get(&to).is_some_and(|process| process.is_paused) && delivery != Delivery::Lost {
             return Err(format!("{to} is paused; let it go on first"));
         }
         if delivery == Delivery::Lost {
             self.envelopes[index].end = Some((self.at, Fate::Lost));
-            self.settle();
+            self.deliver_background();
             let what = format!("A message from {from} to {to} is lost.");
             let why = "Messages may always be lost, delayed or duplicated. The sender isn’t told.";
             return Ok(Moment::new(to, Mark::Fault, Explanation::new(what, why)).doing(Deed::LosesMessage));
         }
         if !self.runs(to) {
             self.envelopes[index].end = Some((self.at, Fate::Lost));
-            let said = Explanation::new(
+            let explanation = Explanation::new(
                 format!("{to} is dead: the message is lost."),
                 "The others will try again, or do without it.",
             );
-            return Ok(Moment::new(to, Mark::Fault, said).doing(Deed::LosesMessage));
+            return Ok(Moment::new(to, Mark::Fault, explanation).doing(Deed::LosesMessage));
         }
-        let before = (self.status(to), self.applied(to), self.chosen.keys().copied().collect());
+
+        let before = BeforeDelivery {
+            status: self.status(to),
+            applied: self.applied(to),
+            chosen: self.chosen.keys().copied().collect(),
+        };
         let replies = match &message {
             Message::Client(message) => {
                 let first = self.envelopes.len();
@@ -156,7 +177,7 @@ impl Sandbox {
                 {
                     client.give_up(*tag);
                 }
-                self.post(to, sent);
+                self.send_messages(to, sent);
                 first..self.envelopes.len()
             }
             _ => {
@@ -167,7 +188,9 @@ impl Sandbox {
                 self.step(to, |actor| actor.receive(from, message))
             }
         };
-        let fate = self.among(&replies, |reply| match (summary, reply) {
+
+        // The receiver's response shows whether it has refused the message.
+        let fate = self.find_message(&replies, |reply| match (summary, reply) {
             (_, MessageSummary::Nack { .. }) => Some(Fate::Refused),
             (MessageSummary::Propose | MessageSummary::Forward, MessageSummary::Refused { reason }) => {
                 let is_redirect = matches!(reason, ProposeRefusal::NotLeader { .. });
@@ -177,13 +200,15 @@ impl Sandbox {
         });
         let fate = fate.map_or(Fate::Arrived, |(fate, _)| fate);
         self.envelopes[index].end = Some((self.at, fate));
-        self.settle();
+        self.deliver_background();
+
         if delivery == Delivery::Twice {
             let drink_names = self.envelopes[index].drink_names.clone();
             let copy =
                 Envelope { from, to, message, summary, drinks: drinks.clone(), drink_names, sent, end: None };
             self.envelopes.push(copy);
         }
+
         let delivered = Delivered { envelope: index, from, to, summary, drinks, replies, before };
         Ok(if self.cast.two_phase {
             narration::two_phase::delivery(self, &delivered)
@@ -201,8 +226,9 @@ impl Sandbox {
         if let Some((_, end, _)) = self.lanes.leads.get_mut(&node).and_then(|leads| leads.last_mut()) {
             end.get_or_insert(at);
         }
-        self.gone(node, true);
+        self.record_downtime(node, true);
         self.attach();
+
         let why = match node {
             _ if self.mistake == Some(Mistake::Forgets(node)) => {
                 "It has saved nothing: its promise and its accepted proposals are gone."
@@ -229,8 +255,9 @@ impl Sandbox {
             return Err(format!("{node} runs already"));
         }
         self.start(node);
-        self.gone(node, false);
+        self.record_downtime(node, false);
         self.attach();
+
         let empty = self.processes[&node].disk.as_ref().is_some_and(|disk| disk.0.cluster().is_none());
         let why = match node {
             _ if self.mistake == Some(Mistake::Forgets(node)) => {
@@ -258,20 +285,21 @@ impl Sandbox {
             return Err(format!("{node} {}", if pause { "doesn't run" } else { "isn't paused" }));
         };
         process.is_paused = pause;
-        self.gone(node, pause);
-        self.settle();
-        let said = match pause {
+        self.record_downtime(node, pause);
+        self.deliver_background();
+        let explanation = match pause {
             true => Explanation::new(
                 format!("{node} is paused."),
                 "It doesn't know. When it goes on, it believes what it believed before.",
             ),
             false => Explanation::new(format!("{node} goes on."), "For it, no time has passed."),
         };
-        Ok(Moment::new(node, if pause { Mark::Fault } else { Mark::Plain }, said))
+        Ok(Moment::new(node, if pause { Mark::Fault } else { Mark::Plain }, explanation))
     }
 
-    /// Notes on the lanes that a process is gone, or back.
-    fn gone(&mut self, node: NodeId, gone: bool) {
+    /// Records for the diagram that a process has died or was paused (`gone` is true), or that it
+    /// runs again.
+    fn record_downtime(&mut self, node: NodeId, gone: bool) {
         let at = self.at;
         let spans = self.lanes.gone.entry(node).or_default();
         match spans.last_mut().filter(|(_, end)| end.is_none()) {
@@ -288,24 +316,29 @@ impl Sandbox {
             process.disk = Some(Disk::empty(acceptor));
         }
         self.start(node);
-        self.gone(node, false);
+        self.record_downtime(node, false);
         let at = self.at;
         self.lanes.promises.entry(node).or_default().push((at, Ballot::NONE));
-        let said = Explanation::new(
+
+        let explanation = Explanation::new(
             format!("The disk of {node} is lost. It starts with an empty one."),
             "It has forgotten its promises and its accepted proposals. If it went on, a chosen value could be lost.",
         );
-        Moment::new(node, Mark::Fault, said)
+        Moment::new(node, Mark::Fault, explanation)
     }
 
-    /// The operator's next step: the new disk joins, as a member of nothing. Then the leader is
-    /// asked for members with this disk, again and again.
+    /// Performs the operator's next step in replacing an acceptor's disk. The user repeats this
+    /// move until the replacement is complete.
+    ///
+    /// If the disk is still empty, it first joins the cluster, which doesn't yet make it a member.
+    /// Each move then asks the leader for a membership change that admits the disk.
     fn on_replace(&mut self, acceptor: AcceptorId) -> Result<Moment, String> {
         let node = NodeId::from(acceptor);
         if !self.runs(node) {
             return Err(format!("{node} is dead; start it first"));
         }
         let Some(process) = self.processes.get(&node) else { return Err(format!("there is no {node}")) };
+
         let now = self.rosters().now;
         let formation = process.disk.as_ref().map(|disk| disk.0.head().formation.clone());
         let disk = match formation {
@@ -317,25 +350,27 @@ impl Sandbox {
                 let disk = DiskId(1_000 * u64::from(acceptor.0) + process.incarnation);
                 let rosters = Box::new(self.rosters());
                 self.form(node, FormStep::Join { disk, cluster: self.id, rosters });
-                self.relink(node);
+                self.reconnect(node);
                 disk
             }
         };
+
         let mut next = Roster { number: now.number + 1, ..(*now).clone() };
         next.disks.insert(acceptor, disk);
         let change = ReconfigRequest { heir: next, without: BTreeSet::new() };
         let mut answer = ReconfigReply::NotLeading { leader: None };
         let first = self.envelopes.len();
         for proposer in self.leaders() {
-            answer = self.ask_for(proposer, change.clone()).unwrap_or(answer);
-            self.settle();
+            answer = self.request_reconfiguration(proposer, change.clone()).unwrap_or(answer);
+            self.deliver_background();
             if matches!(answer, ReconfigReply::UnderWay(_))
                 && self.envelopes.iter().all(|envelope| envelope.end.is_some())
             {
-                self.pass(proposer, first);
+                self.advance_clock(proposer, first);
             }
         }
-        let said = match answer {
+
+        let explanation = match answer {
             _ if self.rosters().now.is_member((acceptor, disk)) => Explanation::new(
                 format!("{node} is replaced: its new disk is a member, and its old one counts no more."),
                 "A majority has accepted these members. It held everything that was chosen.",
@@ -360,10 +395,15 @@ impl Sandbox {
             ),
             ReconfigReply::Refused { why } => Explanation::new(format!("{node} can't be replaced."), why),
         };
-        Ok(Moment::new(node, Mark::Plain, said))
+        Ok(Moment::new(node, Mark::Plain, explanation))
     }
 
-    fn ask_for(&mut self, proposer: NodeId, change: ReconfigRequest) -> Option<ReconfigReply> {
+    /// Sends a reconfiguration request to `proposer` as the operator, and returns the reply.
+    fn request_reconfiguration(
+        &mut self,
+        proposer: NodeId,
+        change: ReconfigRequest,
+    ) -> Option<ReconfigReply> {
         let ask = Message::Proposer(ToProposer::Change { request: 0, wish: Box::new(change) });
         let mut reply = None;
         self.step(proposer, |actor| {
@@ -378,13 +418,14 @@ impl Sandbox {
         reply
     }
 
-    /// An acceptor has become open: only now do others talk to it.
-    fn relink(&mut self, node: NodeId) {
+    /// Re-establishes the connections of an acceptor that has just joined the cluster. Its peers
+    /// didn't talk to it while its disk was empty.
+    fn reconnect(&mut self, node: NodeId) {
         for peer in self.peers(node) {
             self.link(node, peer, false);
             self.link(node, peer, true);
         }
-        self.settle();
+        self.deliver_background();
     }
 
     fn form(&mut self, node: NodeId, step: FormStep) {
@@ -397,12 +438,12 @@ impl Sandbox {
             return Err("nothing there to cut".to_string());
         }
         self.link(one, other, false);
-        self.settle();
-        let said = Explanation::new(
+        self.deliver_background();
+        let explanation = Explanation::new(
             format!("Nothing gets from {one} to {other} any more, nor back."),
             "Both run. Each of them may believe that the other is dead.",
         );
-        Ok(Moment::new(one, Mark::Fault, said))
+        Ok(Moment::new(one, Mark::Fault, explanation))
     }
 
     fn on_mend(&mut self, one: NodeId, other: NodeId) -> Result<Moment, String> {
@@ -412,12 +453,12 @@ impl Sandbox {
         if self.runs(one) && self.runs(other) && self.are_peers(one, other) {
             self.link(one, other, true);
         }
-        self.settle();
-        let said = Explanation::new(
+        self.deliver_background();
+        let explanation = Explanation::new(
             format!("{one} and {other} hear each other again."),
             "What was lost is sent again when time passes.",
         );
-        Ok(Moment::new(one, Mark::Plain, said))
+        Ok(Moment::new(one, Mark::Plain, explanation))
     }
 
     fn on_put(&mut self, client: ClientId, value: &str) -> Moment {
@@ -428,15 +469,15 @@ impl Sandbox {
         client.dead = dead;
         let sent = client.put(value.to_string());
         let to = sent.first().map_or(node, |(to, _)| *to);
-        self.post(node, sent);
-        let said = Explanation::new(
+        self.send_messages(node, sent);
+        let explanation = Explanation::new(
             format!("{node} orders {value} from {to}."),
             match self.cast.two_phase {
                 true => "Only the coordinator takes orders.",
                 false => "It may ask any proposer. Only one that leads can help; others say who does.",
             },
         );
-        Moment::new(node, Mark::Plain, said)
+        Moment::new(node, Mark::Plain, explanation)
     }
 
     fn on_read(
@@ -448,8 +489,8 @@ impl Sandbox {
         let NodeId::Learner(id) = learner else { return Err("only learners answer".to_string()) };
         let node = NodeId::from(client);
         let sent = self.clients.get_mut(&node).map(|client| client.read(id, consistency)).unwrap_or_default();
-        self.post(node, sent);
-        let said = match consistency {
+        self.send_messages(node, sent);
+        let explanation = match consistency {
             Consistency::Linearizable => Explanation::new(
                 format!("{node} asks {learner} for the drink."),
                 "The learner must first find out whether it is behind.",
@@ -459,15 +500,15 @@ impl Sandbox {
                 "The learner may answer at once, from what it has.",
             ),
         };
-        Ok(Moment::new(node, Mark::Plain, said))
+        Ok(Moment::new(node, Mark::Plain, explanation))
     }
 
-    /// Time passes for one process, until it sends something that is seen.
+    /// Lets time pass for one node, until it sends a visible message.
     fn on_wait(&mut self, node: NodeId) -> Result<Moment, String> {
         if let Some(client) = self.clients.get_mut(&node) {
             let sent = client.wait();
             let Some((to, _)) = sent.first() else { return Err(format!("{node} waits for nothing")) };
-            let said = Explanation::new(
+            let explanation = Explanation::new(
                 format!("{node} has waited long enough, and asks {to}."),
                 match self.cast.two_phase {
                     true => "It can’t know what became of its order.",
@@ -475,15 +516,17 @@ impl Sandbox {
                 },
             );
             self.attach();
-            self.post(node, sent);
-            return Ok(Moment::new(node, Mark::Plain, said));
+            self.send_messages(node, sent);
+            return Ok(Moment::new(node, Mark::Plain, explanation));
         }
+
         if !self.runs(node) || self.processes[&node].is_paused {
             return Err(format!("{node} doesn't run"));
         }
         let before = self.status(node);
         if self.is_follower(node) {
-            // For as long as it waits, its acceptors hear of no leader either.
+            // Time must pass for the acceptors too, so fire their next timers. Otherwise they would
+            // believe that the leader is alive, and this follower's pre-vote would fail.
             for acceptor in self.cluster.acceptors.keys().copied().collect::<Vec<_>>() {
                 if !self.is_cut(node, acceptor.into()) {
                     self.step(acceptor.into(), |actor| {
@@ -492,8 +535,9 @@ impl Sandbox {
                 }
             }
         }
+
         let first = self.envelopes.len();
-        self.pass(node, first);
+        self.advance_clock(node, first);
         let sent = first..self.envelopes.len();
         Ok(if self.cast.two_phase {
             narration::two_phase::wait(self, node, &sent)
@@ -502,18 +546,20 @@ impl Sandbox {
         })
     }
 
-    /// Time passes for a proposer alone, so its pre-vote finds what the acceptors heard last.
+    /// Lets time pass for a proposer, but not for the acceptors. If the acceptors have recently
+    /// heard from a leader, the proposer's pre-vote therefore fails.
     fn on_probe(&mut self, node: NodeId) -> Result<Moment, String> {
         if !self.is_follower(node) || !self.runs(node) || self.processes[&node].is_paused {
             return Err(format!("{node} doesn't watch for a leader"));
         }
         let (before, first) = (self.status(node), self.envelopes.len());
-        self.pass(node, first);
+        self.advance_clock(node, first);
         Ok(narration::probe(self, node, before.as_ref(), &(first..self.envelopes.len())))
     }
 
-    /// Advances a process's clock until more than `first` visible messages exist.
-    fn pass(&mut self, node: NodeId, first: usize) {
+    /// Fires a process's timers until it sends a visible message, or `MAX_WAIT_MS` have passed.
+    /// `first` is the number of visible messages before this move.
+    fn advance_clock(&mut self, node: NodeId, first: usize) {
         let clock =
             |sandbox: &Sandbox| sandbox.processes[&node].actor.as_ref().map_or(u64::MAX, Actor::clock_ms);
         let end = clock(self).saturating_add(MAX_WAIT_MS);
@@ -526,7 +572,7 @@ impl Sandbox {
                 }
                 None => Sent::new(),
             });
-            self.settle();
+            self.deliver_background();
             if !fired {
                 break;
             }
