@@ -36,8 +36,17 @@ pub(crate) fn record(directory: &Path, halt: Halt) -> Halt {
 
 /// Why the acceptor in `directory` may not start, if that is recorded.
 pub(crate) fn read(directory: &Path) -> Option<Halt> {
-    let text = fs::read_to_string(directory.join(FILE)).ok()?;
-    Some(with_file_path(directory, decode(&text)))
+    // The file's existence is the verdict. Its content only explains it.
+    let file = directory.join(FILE);
+    match fs::read(&file) {
+        Ok(bytes) => Some(with_file_path(directory, decode(&String::from_utf8_lossy(&bytes)))),
+        // If the whole directory is inaccessible, the attempt to open it reports that.
+        Err(_) if !file.exists() => None,
+        Err(error) => Some(HaltCause::Unusable.because(format!(
+            "this acceptor was stopped permanently, and the reason in {} can't be read: {error}",
+            file.display()
+        ))),
+    }
 }
 
 /// Adds the file's path to the halt's text. Deleting the file is suggested only if another cluster
@@ -96,5 +105,27 @@ mod tests {
         assert_eq!(decode("M10: x").cause, HaltCause::Removed);
         assert_eq!(decode("").cause, HaltCause::LostVotes);
         assert_eq!(decode(&format!("S12: x; {NEW_DISK_ADVICE}")), HaltCause::LostVotes.because("S12: x"));
+    }
+
+    #[test]
+    fn s12_a_corrupt_or_unreadable_verdict_still_stops_the_acceptor() {
+        let directory = std::env::temp_dir().join(format!("synod-verdict-{}", std::process::id()));
+        let file = directory.join(FILE);
+        let cause = || read(&directory).map(|halt| halt.cause);
+        assert_eq!(cause(), None);
+        fs::create_dir(&directory).unwrap();
+        assert_eq!(cause(), None);
+
+        fs::write(&file, b"\xff\ncause=removed\n").unwrap();
+        let corrupt = cause();
+
+        // Reading a directory fails even for root.
+        fs::remove_file(&file).unwrap();
+        fs::create_dir(&file).unwrap();
+        let unreadable = cause();
+
+        fs::remove_dir_all(&directory).unwrap();
+        assert_eq!(corrupt, Some(HaltCause::Removed), "S12: a corrupt verdict is ignored");
+        assert_eq!(unreadable, Some(HaltCause::Unusable), "S12: an unreadable verdict is ignored");
     }
 }
