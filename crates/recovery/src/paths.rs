@@ -258,25 +258,32 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
 /// this opens a copy.
 fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let copy = tempfile::tempdir_in(&survivors.scratch).map_err(RecoveryError::Scratch)?.keep();
-    let open = || -> Result<_, Box<dyn std::error::Error>> {
-        let _locked = ReadOnly::open(path)?;
+    let verify = || -> Result<_, Box<dyn std::error::Error>> {
+        let locked = ReadOnly::open(path)?;
         let owner = lsm::find_owner(path).map_err(|error| error.text)?.ok_or("has no checkpoint")?;
-        let store = owner.store_dir(path);
         let verified = lsm::verify(&owner.store_dir(path));
         if let Some((file, why)) = verified.flaws.iter().chain(&verified.unread).next() {
             return Err(format!("{file}: {why}").into());
         }
-        copy_store(&store, &copy, false)?;
-        Ok((
-            owner,
-            lsm::open(&copy, survivors.limits, survivors.budget.store_options())?,
-            modified_us(&store),
-        ))
+        Ok((locked, owner))
     };
-    let (owner, machine, time_us) = match open() {
-        Ok(opened) => opened,
+    let (_locked, owner) = match verify() {
+        Ok(verified) => verified,
         Err(error) => return Ok(Err(error.to_string())),
     };
+
+    let store = owner.store_dir(path);
+    match copy_store(&store, &copy, false) {
+        Ok(()) => {}
+        Err(CopyError::Read(error)) => return Ok(Err(error.to_string())),
+        // The survivor is intact, and may be the newest one, so fail instead of skipping it.
+        Err(CopyError::Write(error)) => return Err(RecoveryError::Scratch(error)),
+    }
+    let machine = match lsm::open(&copy, survivors.limits, survivors.budget.store_options()) {
+        Ok(machine) => machine,
+        Err(error) => return Ok(Err(error.to_string())),
+    };
+    let time_us = modified_us(&store);
 
     survivors.identify(name, owner.cluster)?;
     survivors.stopped.insert(owner.learner.into());
@@ -291,19 +298,30 @@ fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     Ok(Ok(()))
 }
 
+/// The side on which the copying of a store failed.
+#[derive(Debug)]
+enum CopyError {
+    /// The survivor can't be read.
+    Read(io::Error),
+    /// The temporary copy can't be written.
+    Write(io::Error),
+}
+
 /// Copies a store. Table files are immutable, so they are linked instead of copied. `has_tables` is
 /// set if `from` is the directory of the tables.
-fn copy_store(from: &Path, to: &Path, has_tables: bool) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
+fn copy_store(from: &Path, to: &Path, has_tables: bool) -> Result<(), CopyError> {
+    fs::create_dir_all(to).map_err(CopyError::Write)?;
+    for entry in fs::read_dir(from).map_err(CopyError::Read)? {
+        let entry = entry.map_err(CopyError::Read)?;
         let (source, target) = (entry.path(), to.join(entry.file_name()));
         if source.is_dir() {
             copy_store(&source, &target, entry.file_name() == "tables")?;
         } else if has_tables {
-            std::os::unix::fs::symlink(source.canonicalize()?, target)?;
+            let table = source.canonicalize().map_err(CopyError::Read)?;
+            std::os::unix::fs::symlink(table, target).map_err(CopyError::Write)?;
         } else {
-            fs::write(target, fs::read(source)?)?;
+            let content = fs::read(source).map_err(CopyError::Read)?;
+            fs::write(target, content).map_err(CopyError::Write)?;
         }
     }
     Ok(())
@@ -528,5 +546,22 @@ mod tests {
         );
         note_unnamed_backups(&mut survivors, None);
         assert!(matches!(&survivors.unused[..], [line] if line.contains("20261226-0300.backup")));
+    }
+
+    #[test]
+    fn a_copy_that_cannot_be_written_is_not_blamed_on_the_survivor() {
+        let root = tempfile::tempdir().unwrap();
+        let store = root.path().join("store");
+        let copy = root.path().join("copy");
+        let missing = copy_store(&store, &copy, false);
+        assert!(matches!(missing, Err(CopyError::Read(_))), "{missing:?}");
+
+        fs::create_dir_all(store.join("tables")).unwrap();
+        fs::write(store.join("tables/1"), "table").unwrap();
+        copy_store(&store, &copy, false).unwrap();
+
+        // The table's link exists already, so it can't be created.
+        let blocked = copy_store(&store, &copy, false);
+        assert!(matches!(blocked, Err(CopyError::Write(_))), "the survivor is blamed: {blocked:?}");
     }
 }
