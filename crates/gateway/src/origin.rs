@@ -52,7 +52,7 @@ impl Peer {
             return;
         }
         let why = error.to_string();
-        if self.denials.admit(&why, self.address).is_some() {
+        if self.denials.admit_refusal(&why, self.address) {
             warn!("refused a connection from {}: {}", self.address, printable(&why));
         }
     }
@@ -84,7 +84,7 @@ impl Origin {
     /// Logs the status of this user's call if it is a denial, or refuses its size. The name is
     /// empty for no user.
     pub(crate) fn log_denial(&self, user: &str, status: &Status) {
-        if is_too_large(status) && self.peer.denials.admit("too large", self.peer.address).is_some() {
+        if is_too_large(status) && self.peer.denials.admit_refusal("too large", self.peer.address) {
             warn!("refused {} from {}: {}; {TooLarge}", self.method, self.peer.address, status.message());
         }
         if !is_denial(status) {
@@ -120,20 +120,34 @@ struct Interval {
     unlogged: u64,
 }
 
+impl Interval {
+    /// Claims a line for this user or reason at `address`. Returns false if the pair already has a
+    /// line in the current interval, or if no line is left.
+    fn claim_line(&mut self, subject: &str, address: IpAddr) -> bool {
+        if self.began.is_none_or(|began| began.elapsed() >= LOG_INTERVAL) {
+            self.began = Some(Instant::now());
+            self.logged.clear();
+        }
+        self.logged.len() < MAX_LINES && self.logged.insert((subject.into(), address))
+    }
+}
+
 impl DenialLog {
     /// Returns `None` if this denial must not be logged. Otherwise returns the number of denials
     /// that were suppressed since the last log message.
     fn admit(&self, user: &str, address: IpAddr) -> Option<u64> {
         let mut interval = lock(&self.0);
-        if interval.began.is_none_or(|began| began.elapsed() >= LOG_INTERVAL) {
-            interval.began = Some(Instant::now());
-            interval.logged.clear();
-        }
-        if interval.logged.len() < MAX_LINES && interval.logged.insert((user.into(), address)) {
+        if interval.claim_line(user, address) {
             return Some(std::mem::take(&mut interval.unlogged));
         }
         interval.unlogged += 1;
         None
+    }
+
+    /// Returns whether a refusal other than a denial may be logged. Such refusals share the limit
+    /// on lines, but don't affect the count of suppressed denials.
+    fn admit_refusal(&self, why: &str, address: IpAddr) -> bool {
+        lock(&self.0).claim_line(why, address)
     }
 }
 
@@ -145,4 +159,13 @@ async fn a_flood_of_denials_gets_few_lines_and_hides_no_other_caller() {
     assert_eq!((0..1_000).filter_map(|name| log.admit(&name.to_string(), address)).count(), MAX_LINES - 2);
     tokio::time::sleep(LOG_INTERVAL).await;
     assert!(log.admit("noisy", address).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_refusals_leave_the_count_of_suppressed_denials_alone() {
+    let log = DenialLog::default();
+    let address = IpAddr::from([127, 0, 0, 1]);
+    assert_eq!((0..10).filter_map(|_| log.admit("noisy", address)).count(), 1);
+    assert_eq!((0..5).filter(|_| log.admit_refusal("too large", address)).count(), 1);
+    assert_eq!(log.admit("other", address), Some(9), "the count of denials is wrong");
 }
