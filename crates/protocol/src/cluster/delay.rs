@@ -15,7 +15,17 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         let (number, after) =
             rest.split_at(rest.find(|character| !is_number(character)).unwrap_or(rest.len()));
         let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
-        let units = [("ns", 1.0), ("us", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
+        // As in Go, microseconds may also be written with the micro sign or the Greek letter mu.
+        let units = [
+            ("ns", 1.0),
+            ("us", 1e3),
+            ("\u{b5}s", 1e3),
+            ("\u{3bc}s", 1e3),
+            ("ms", 1e6),
+            ("s", 1e9),
+            ("m", 60e9),
+            ("h", 3600e9),
+        ];
         match (number.parse::<f64>(), units.iter().find(|(name, _)| *name == unit || number == text)) {
             (Ok(number), Some((_, unit_ns))) => (rest, ns) = (after, ns + number * unit_ns),
             _ => return Err(format!("{text:?} isn't like 500ms, 5s or 1m30s")),
@@ -47,4 +57,18 @@ pub fn parse_delay(text: &str) -> Result<Option<Duration>, String> {
 pub(super) fn deserialize_delay<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
     let value = toml::Value::deserialize(from)?;
     parse_delay(value.as_str().unwrap_or(&value.to_string())).map_err(D::Error::custom)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn microseconds_have_all_of_gos_spellings() {
+        for text in ["1ms500us", "1ms500\u{b5}s", "1ms500\u{3bc}s", "1500000"] {
+            assert_eq!(parse_duration(text), Ok(Duration::from_micros(1_500)), "a spelling is refused");
+        }
+        assert!(parse_duration("500\u{b5}").is_err());
+        assert_eq!(parse_duration(""), Ok(Duration::ZERO), "earlier releases accept the empty text");
+    }
 }
