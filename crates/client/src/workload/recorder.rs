@@ -6,6 +6,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::LABEL_BYTES;
 use super::config::Config;
 use crate::outcome::CallError;
 
@@ -196,7 +197,7 @@ impl Recorder {
             violations_described: self.described.clone(),
             clients: config.clients,
             sessions: config.session_count(),
-            value_bytes: config.value_bytes,
+            value_bytes: config.value_bytes.max(LABEL_BYTES),
             seed: config.seed,
         }
     }
@@ -218,5 +219,14 @@ mod tests {
         assert!(near(report.p50_us, 50_000) && near(report.p99_us, 99_000), "{report:?}");
         assert!(near(report.max_us, 100_000), "{report:?}");
         assert_eq!(report.longest_gap_ms, Some(1));
+    }
+
+    #[test]
+    fn the_report_has_the_size_of_the_values_that_were_written() {
+        let now = Instant::now();
+        for (value_bytes, written) in [(1, LABEL_BYTES), (100, 100)] {
+            let report = Recorder::new(now, true).report(&Config { value_bytes, ..Config::default() }, now);
+            assert_eq!(report.value_bytes, written, "the reported size is wrong");
+        }
     }
 }
