@@ -4,6 +4,8 @@
 //!
 //! `SYNOD_ENDPOINTS=127.0.0.1:7301 cargo run -p synod-client --example bank teller-1 100`
 
+use std::time::Duration;
+
 use synod_client::{Client, Error, tokio};
 
 const ACCOUNTS: [&str; 3] = ["alice", "bob", "carol"];
@@ -21,7 +23,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             match transfer(&client, &id, from, to, amount).await {
                 Ok(()) => break println!("{id}: {amount} from {from} to {to}"),
                 Err(Error::Aborted(why)) => break println!("{id}: {why}"),
-                Err(error) if error.is_retryable() || error.is_unknown() => eprintln!("{id}: {error}"),
+                Err(error) if error.is_retryable() || error.is_unknown() => {
+                    eprintln!("{id}: {error}");
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
                 Err(error) => return Err(error.into()),
             }
         }

@@ -14,7 +14,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::from_env().await?;
     loop {
         let leadership = match client.elect("ticker", name.clone(), Duration::from_secs(2)).await {
-            Err(error) if error.is_retryable() => continue,
+            Err(error) if error.is_retryable() => {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            }
             elected => elected?,
         };
         println!("{name} leads with the token {}", leadership.token());
