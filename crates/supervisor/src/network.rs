@@ -138,8 +138,10 @@ impl Network {
         text: &str,
     ) -> String {
         let proxies = nodes.filter_map(|(to, address)| Some((address, self.address(from, to)?)));
-        proxies.fold(text.into(), |text, (address, proxy)| {
-            text.replace(&format!("\"{address}\""), &format!("\"{proxy}\""))
+        proxies.fold(text.into(), |text: String, (address, proxy)| {
+            // A TOML string has either double or single quotes.
+            let text = text.replace(&format!("\"{address}\""), &format!("\"{proxy}\""));
+            text.replace(&format!("'{address}'"), &format!("'{proxy}'"))
         })
     }
 

@@ -33,9 +33,18 @@ pub(crate) fn read_for_copy(original: &Path) -> Result<(Cluster, String)> {
     };
     for directories in certificates(&Cluster::parse(&text, &[])?).into_iter().zip(certificates(&cluster)) {
         let (Some(written), Some(found)) = directories else { continue };
-        text = text.replace(&format!("{written:?}"), &format!("{:?}", std::path::absolute(found)?));
+        text = replace_relative_path(&text, &written, &std::path::absolute(found)?);
     }
     Ok((cluster, text))
+}
+
+/// Replaces the path `written` with `absolute`, in both kinds of TOML string.
+fn replace_relative_path(text: &str, written: &Path, absolute: &Path) -> String {
+    if written.is_absolute() {
+        return text.into();
+    }
+    let new = format!("{absolute:?}");
+    text.replace(&format!("{written:?}"), &new).replace(&format!("'{}'", written.display()), &new)
 }
 
 /// Returns the text for a copy of the cluster file `original`, and claims the copy's ports in
@@ -77,8 +86,14 @@ pub(crate) fn copy_on_free_ports(
 /// replacement. A new address is never replaced again, even if it equals one of the old ones.
 fn replace_addresses<'a>(text: &str, pairs: impl Iterator<Item = (&'a str, String)>) -> String {
     let new: BTreeMap<_, _> = pairs.collect();
-    let pieces = text.split('"').map(|piece| new.get(piece).map_or(piece, String::as_str));
-    pieces.collect::<Vec<_>>().join("\"")
+    let replace_between = |quote: &str, text: &str| -> String {
+        let pieces = text.split(quote).map(|piece| new.get(piece).map_or(piece, String::as_str));
+        pieces.collect::<Vec<_>>().join(quote)
+    };
+
+    // A TOML string has either double or single quotes.
+    let text = replace_between("\"", text);
+    replace_between("'", &text)
 }
 
 /// Atomically writes `text` as the cluster file in `data_dir`, and returns the file's path.
@@ -88,4 +103,24 @@ pub(crate) fn write_cluster_file(text: &str, data_dir: &Path) -> Result<PathBuf>
     replace(&file, text.as_bytes(), Readers::All)
         .with_context(|| format!("cannot write {}", file.display()))?;
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_replaced_once_in_both_kinds_of_string() {
+        let pairs = [("h:1", "h:2".to_string()), ("h:2", "h:3".to_string())];
+        let text = replace_addresses("# it's\n1 = \"h:1\"\n2 = 'h:2'\n3 = 'h:11'", pairs.into_iter());
+        assert_eq!(text, "# it's\n1 = \"h:2\"\n2 = 'h:3'\n3 = 'h:11'", "an address is wrong");
+    }
+
+    #[test]
+    fn relative_paths_are_replaced_in_both_kinds_of_string() {
+        for text in ["tls = \"keys\"", "tls = 'keys'"] {
+            let text = replace_relative_path(text, Path::new("keys"), Path::new("/etc/keys"));
+            assert_eq!(text, "tls = \"/etc/keys\"", "a path stays relative");
+        }
+    }
 }

@@ -142,3 +142,11 @@ async fn a_connection_to_a_dead_process_is_closed() {
     assert!(!matches!(read, Ok(1..)), "{read:?}");
     assert_eq!(network.address(a1(), client(1)), None);
 }
+
+#[tokio::test]
+async fn addresses_are_redirected_in_both_kinds_of_string() {
+    let network = network().await;
+    let proxy = network.address(client(1), a1()).unwrap();
+    let text = network.redirect(client(1), [(a1(), "h:1")].into_iter(), "\"h:1\" 'h:1' 'h:11'");
+    assert_eq!(text, format!("\"{proxy}\" '{proxy}' 'h:11'"), "an address gets no proxy");
+}
