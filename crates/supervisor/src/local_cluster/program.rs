@@ -17,9 +17,10 @@ use synod_protocol::NodeId;
 pub(crate) const GATEWAY_PROGRAM: &str = "synod-gateway";
 /// Environment variables that configure one particular process, and so aren't inherited by daemons.
 /// The variables for tuning and logging are inherited.
-const PER_PROCESS_VARIABLES: [&str; 7] = [
+const PER_PROCESS_VARIABLES: [&str; 8] = [
     "SYNOD_CLUSTER",
     "SYNOD_ID",
+    "SYNOD_OBSERVER",
     "SYNOD_LISTEN",
     "SYNOD_DATA_DIR",
     "SYNOD_ACCEPTOR_DIR",
