@@ -102,10 +102,10 @@ pub enum ReconfigurationError {
         "another reconfiguration is in progress, to members number {0}; run this again when it is done (`synod admin members`)"
     )]
     Other(u64),
-    /// The leader refused.
-    #[error("{leader} refused: {why}; nothing was changed")]
+    /// The leader refused, or a new member runs a release that is too old.
+    #[error("the membership change was refused: {why}; nothing was changed")]
     Refused {
-        /// The leader.
+        /// The leader, or the first proposer if the change was refused before a leader was asked.
         leader: ProposerId,
         /// The reason for the refusal.
         why: String,
@@ -246,4 +246,16 @@ pub fn cluster_file_with(
         file.insert("gateways".into(), cluster.gateways.clone().into());
     }
     Ok(file.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_no_proposer_because_none_may_have_been_asked() {
+        let leader = ProposerId(1);
+        let text = ReconfigurationError::Refused { leader, why: "l4 is too old".into() }.to_string();
+        assert!(text.contains("l4 is too old") && !text.contains(&leader.to_string()), "{text}");
+    }
 }
