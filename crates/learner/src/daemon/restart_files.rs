@@ -10,7 +10,9 @@
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use synod_daemon::host;
 use synod_journal::directory::{remove_file, replace_file};
 use synod_protocol::role::Role;
 use synod_protocol::scrub::ScrubTarget;
@@ -24,6 +26,8 @@ use crate::restart::Restart;
 
 const MEMBERS: &str = "members";
 const STOPPED_CLEANLY: &str = "stopped-cleanly";
+/// The time after which a failed write of the file `members` is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct RestartFiles {
     directory: PathBuf,
@@ -31,6 +35,8 @@ pub(crate) struct RestartFiles {
     roster_number: u64,
     /// The contents of the file `members`, as last read or written.
     stored_members: Option<Members>,
+    /// The Unix time at which the write of the newest roster last failed, until it succeeds.
+    failed_at: Option<Duration>,
 }
 
 impl RestartFiles {
@@ -45,19 +51,25 @@ impl RestartFiles {
         restart.members = fs::read(directory.join(MEMBERS)).ok().and_then(|bytes| decode(&bytes));
         let stored_members = restart.members.clone();
         learner.resume(restart);
-        RestartFiles { directory: directory.into(), roster_number: 0, stored_members }
+        RestartFiles { directory: directory.into(), roster_number: 0, stored_members, failed_at: None }
     }
 
-    /// Writes the members, if they have changed.
+    /// Writes the members, if they have changed, or if a failed write is due for a retry.
     #[inline]
     pub(crate) fn update<S: Storage>(&mut self, learner: &Learner<S>) {
-        if learner.rosters().now.number > self.roster_number {
+        if learner.rosters().now.number > self.roster_number || self.is_retry_due() {
             self.write_members(Members { cluster: learner.cluster(), rosters: learner.rosters().in_force() });
         }
     }
 
+    #[inline]
+    fn is_retry_due(&self) -> bool {
+        self.failed_at.is_some_and(|failed_at| host::unix_time().abs_diff(failed_at) >= RETRY_INTERVAL)
+    }
+
     #[cold]
     fn write_members(&mut self, members: Members) {
+        self.failed_at = None;
         self.roster_number = members.rosters.now.number;
         if self.stored_members.as_ref().is_some_and(|stored_members| {
             stored_members.cluster == members.cluster
@@ -67,6 +79,8 @@ impl RestartFiles {
         }
         if self.save(&members) {
             self.stored_members = Some(members);
+        } else {
+            self.failed_at = Some(host::unix_time());
         }
     }
 
@@ -118,4 +132,33 @@ fn decode(bytes: &[u8]) -> Option<Members> {
     let (checksum, body) = bytes.split_first_chunk()?;
     let members: Members = wire::decode_opaque(body).ok()?;
     (wire::hash_of(&members) == u128::from_le_bytes(*checksum)).then_some(members)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_write_of_the_members_is_retried_later() {
+        let directory = std::env::temp_dir().join(format!("synod-members-{}", std::process::id()));
+        let members = Members { cluster: None, rosters: synod_protocol::Rosters::default() };
+        let mut files = RestartFiles {
+            directory: directory.clone(),
+            roster_number: 0,
+            stored_members: None,
+            failed_at: None,
+        };
+
+        // The directory is missing, so the write fails.
+        files.write_members(members.clone());
+        files.failed_at = files.failed_at.map(|failed_at| failed_at - 2 * RETRY_INTERVAL);
+        assert!(files.is_retry_due(), "the write is never retried");
+
+        fs::create_dir(&directory).unwrap();
+        files.write_members(members.clone());
+        let stored = decode(&fs::read(directory.join(MEMBERS)).unwrap());
+        fs::remove_dir_all(&directory).unwrap();
+        assert_eq!(stored, Some(members));
+        assert!(!files.is_retry_due());
+    }
 }
