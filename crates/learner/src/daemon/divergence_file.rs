@@ -5,7 +5,7 @@
 //! 700 is the lowest slot known to differ from learner l2. A second, empty file marks a state that
 //! the operator has declared wrong.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -25,6 +25,8 @@ pub(crate) struct DivergenceFile {
     peers: Vec<(LearnerId, Slot)>,
     /// Whether the file `DECLARED_WRONG` was written.
     is_declared_wrong: bool,
+    /// Whether a failure to write the file `DECLARED_WRONG` was logged.
+    has_warned: bool,
     /// Whether the last write has failed.
     is_failing: bool,
 }
@@ -66,7 +68,13 @@ impl DivergenceFile {
             );
         }
         learner.suspect_divergence(&peers);
-        Ok(DivergenceFile { directory: directory.into(), peers, is_declared_wrong: false, is_failing: false })
+        Ok(DivergenceFile {
+            directory: directory.into(),
+            peers,
+            is_declared_wrong: false,
+            has_warned: false,
+            is_failing: false,
+        })
     }
 
     /// Brings both files up to date. A failed write is retried at the next call.
@@ -77,7 +85,19 @@ impl DivergenceFile {
             self.write(peers);
         }
         if learner.is_declared_wrong() && !self.is_declared_wrong {
-            self.is_declared_wrong = replace_file(&self.directory, DECLARED_WRONG, b"").is_ok();
+            self.declare_wrong();
+        }
+    }
+
+    #[cold]
+    fn declare_wrong(&mut self) {
+        match create_marker(&self.directory) {
+            Ok(()) => self.is_declared_wrong = true,
+            Err(_) if self.has_warned => {}
+            Err(error) => {
+                self.has_warned = true;
+                warn!(%error, "can't create the file {DECLARED_WRONG}: move the data directory away before this learner starts again");
+            }
         }
     }
 
@@ -99,7 +119,42 @@ impl DivergenceFile {
     }
 }
 
+/// Durably creates the file `DECLARED_WRONG`. It is empty, so it needs no temporary file, for which
+/// a full disk may have no space.
+fn create_marker(directory: &Path) -> io::Result<()> {
+    File::create(directory.join(DECLARED_WRONG))?.sync_all()?;
+    File::open(directory)?.sync_all()
+}
+
 fn parse(line: &str) -> Option<(LearnerId, Slot)> {
     let (peer, slot) = line.strip_prefix('l')?.split_once(' ')?;
     Some((LearnerId(peer.parse().ok()?), Slot(slot.parse().ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn s7_a_failure_to_mark_a_wrong_state_is_logged_and_retried() {
+        let directory = std::env::temp_dir().join(format!("synod-wrong-{}", std::process::id()));
+        let mut file = DivergenceFile {
+            directory: directory.clone(),
+            peers: Vec::new(),
+            is_declared_wrong: false,
+            has_warned: false,
+            is_failing: false,
+        };
+
+        // The directory is missing, so the write fails.
+        file.declare_wrong();
+        assert!(file.has_warned && !file.is_declared_wrong, "the failure isn't logged");
+
+        fs::create_dir(&directory).unwrap();
+        let before = refuse_wrong_state(&directory);
+        file.declare_wrong();
+        let after = refuse_wrong_state(&directory);
+        fs::remove_dir_all(&directory).unwrap();
+        assert!(before.is_ok() && after.is_err() && file.is_declared_wrong);
+    }
 }
