@@ -478,8 +478,18 @@ impl Transaction {
     /// [`Leadership`](crate::Leadership) is still held, according to the cluster. Fails with
     /// [`Error::Fenced`] if it has been lost.
     pub async fn fence(&self, holder: &impl AsRef<Ticket>) -> Result<(), Error> {
-        let Ticket { key, made, .. } = holder.as_ref();
+        let ticket: &Ticket = holder.as_ref();
+        let Ticket { key, made, .. } = ticket;
         let record = self.track_failure(self.record(key)).await?;
+
+        // A successor cluster may have a copy of the ticket's key, but the ticket is invalid there
+        // (S13). The impossible condition prevents a commit even if the closure ignores the error.
+        if !ticket.is_from_current_cluster() {
+            let test = Predicate::Version(Comparison::Equal, u64::MAX);
+            self.open()?.conditions.push(Condition { keys: KeyRange::one(key.clone()), test });
+            return Err(Error::Fenced);
+        }
+
         let test = Predicate::Created(Comparison::Equal, *made);
         self.open()?.conditions.push(Condition { keys: KeyRange::one(key.clone()), test });
         if record.is_some_and(|record| record.stamp.created == *made) { Ok(()) } else { Err(Error::Fenced) }

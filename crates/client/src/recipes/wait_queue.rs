@@ -518,7 +518,12 @@ impl Ticket {
     fn matches(&self, record: &Record) -> bool {
         record.stamp.created == self.made
             && record.lease == Some(self.lease)
-            && self.cluster_generation == self.queue.client.cluster_generation()
+            && self.is_from_current_cluster()
+    }
+
+    /// Whether the client still uses the cluster that issued this ticket.
+    pub(crate) fn is_from_current_cluster(&self) -> bool {
+        self.cluster_generation == self.queue.client.cluster_generation()
     }
 
     fn position(&self, tickets: &[KeyValue]) -> Option<usize> {

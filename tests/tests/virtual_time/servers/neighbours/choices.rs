@@ -253,6 +253,11 @@ fn s13_a_move_ends_a_lock_whose_key_was_restored() {
         let saved = world.save(false).await;
         world.restore_on(&[1, 2, 3], &saved).await;
         timeout(BOUND, lock.lost()).await.expect("S13: a lock is held across two histories");
+        let fenced = client.transact(async |tx| tx.fence(&lock).await).await;
+        assert!(
+            matches!(fenced, Err(synod_client::Error::Fenced)),
+            "S13: a copy passes the fence: {fenced:?}"
+        );
 
         lock.unlock().await.unwrap();
         drop(timeout(BOUND, client.lock("lock", TTL)).await.expect("its copy blocks the lock").unwrap());
