@@ -452,7 +452,6 @@ impl<S: Storage> SnapshotReceiver<S> {
         // If this was the last peer, wait for the timer. Otherwise peers that can't help would be
         // asked in an endless loop.
         let all = state.peers().filter(|peer| state.is_connected(*peer)).count();
-        let Some(download) = &mut self.download else { return };
         if download.source == Some(from) && download.refused.len() < all && download.repair_source.is_none() {
             self.rotate_source(state);
             // If a late reply from the next peer is already arriving, don't repeat the request.

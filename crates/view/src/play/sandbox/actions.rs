@@ -10,7 +10,7 @@ use synod_protocol::message::{
 };
 use synod_protocol::trace::explain::Explanation;
 use synod_protocol::trace::summary::MessageSummary;
-use synod_protocol::{AcceptorId, Ballot, ClientId, DiskId, NodeId, Roster};
+use synod_protocol::{AcceptorId, Ballot, ClientId, DiskId, LearnerId, NodeId, Roster};
 
 use super::Sandbox;
 use super::narration::{self, BeforeDelivery, Delivered};
@@ -84,10 +84,8 @@ impl Sandbox {
             Move::Cut(one, other) => self.on_cut(*one, *other),
             Move::Mend(one, other) => self.on_mend(*one, *other),
             Move::Put(client, value) => Ok(self.on_put(*client, value)),
-            Move::Read(client, learner) => {
-                self.on_read(*client, (*learner).into(), Consistency::Linearizable)
-            }
-            Move::Peek(client, learner) => self.on_read(*client, (*learner).into(), Consistency::Stale),
+            Move::Read(client, learner) => Ok(self.on_read(*client, *learner, Consistency::Linearizable)),
+            Move::Peek(client, learner) => Ok(self.on_read(*client, *learner, Consistency::Stale)),
         }
     }
 
@@ -325,7 +323,7 @@ impl Sandbox {
         if !self.runs(node) {
             return Err(format!("{node} is dead; start it first"));
         }
-        let Some(process) = self.processes.get(&node) else { return Err(format!("there is no {node}")) };
+        let process = &self.processes[&node];
 
         let now = self.rosters().now;
         let formation = process.disk.as_ref().map(|disk| disk.0.head().formation.clone());
@@ -468,15 +466,10 @@ impl Sandbox {
         Moment::new(node, Mark::Plain, explanation)
     }
 
-    fn on_read(
-        &mut self,
-        client: ClientId,
-        learner: NodeId,
-        consistency: Consistency,
-    ) -> Result<Moment, String> {
-        let NodeId::Learner(id) = learner else { return Err("only learners answer".to_string()) };
+    fn on_read(&mut self, client: ClientId, learner: LearnerId, consistency: Consistency) -> Moment {
         let node = NodeId::from(client);
-        let sent = self.clients.get_mut(&node).map(|client| client.read(id, consistency)).unwrap_or_default();
+        let sent =
+            self.clients.get_mut(&node).map(|client| client.read(learner, consistency)).unwrap_or_default();
         self.send_messages(node, sent);
         let explanation = match consistency {
             Consistency::Linearizable => Explanation::new(
@@ -488,7 +481,7 @@ impl Sandbox {
                 "The learner may answer at once, from what it has.",
             ),
         };
-        Ok(Moment::new(node, Mark::Plain, explanation))
+        Moment::new(node, Mark::Plain, explanation)
     }
 
     /// Lets time pass for one node, until it sends a visible message.
