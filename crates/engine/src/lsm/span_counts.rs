@@ -7,7 +7,7 @@
 //! and merges.
 
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -53,7 +53,7 @@ struct Span {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Spans> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        crate::integrity::lock(&self.0)
     }
 }
 

@@ -6,10 +6,11 @@
 //! stores that hash in the cluster. At lower versions, the hash exists only in this cache.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::authentication::password::{is_bcrypt, run_blocking};
+use crate::util::lock;
 use synod_client::rights::{EtcdPassword, Secret};
 use synod_client::{CallError, Client, Consistency};
 use synod_protocol::command::AdminCommand;
@@ -29,7 +30,7 @@ impl BcryptCache {
         if is_bcrypt(cluster_hash) {
             return Some(cluster_hash.clone());
         }
-        let hashes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let hashes = lock(&self.0);
         hashes
             .get(user)
             .filter(|(cached, _)| cached == cluster_hash)
@@ -69,10 +70,7 @@ impl BcryptCache {
         if self.get(user, &argon2_hash).is_none()
             && let Ok(Ok(hash)) = run_blocking(|| bcrypt::hash(password, EtcdPassword::COST)).await
         {
-            self.0
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .insert(user.into(), (argon2_hash.clone(), Secret(hash)));
+            lock(&self.0).insert(user.into(), (argon2_hash.clone(), Secret(hash)));
         }
 
         // A cluster below version 5 replies with the Argon2 hash instead of `None`, and can't store

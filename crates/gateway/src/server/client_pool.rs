@@ -12,7 +12,7 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -31,6 +31,7 @@ use crate::limits::Caller;
 use crate::membership::Membership;
 use crate::server::router::lasting_call_bytes;
 use crate::settings::RETRY_PAUSE;
+use crate::util::lock;
 
 /// Once this many user contexts are cached, the unused ones are dropped before another is added.
 const MAX_CACHED_USERS: Cap<usize> = Cap::size(256, 1..=2);
@@ -129,7 +130,7 @@ impl ClientPool {
     }
 
     fn user_context(&self, actor: Actor) -> Arc<CallContext> {
-        let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = lock(&self.users);
         if users.len() >= MAX_CACHED_USERS.get() && !users.contains_key(&actor) {
             // Requests in progress hold a reference to their context, and so keep it cached.
             users.retain(|_, ctx| Arc::strong_count(ctx) > 1);
@@ -158,8 +159,7 @@ impl ClientPool {
 
     /// Closes all sessions, which the cluster would otherwise expire later.
     pub(crate) async fn close(&self) {
-        let users: Vec<_> =
-            self.users.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        let users: Vec<_> = lock(&self.users).values().cloned().collect();
         join_all(users.iter().chain([&self.base_context]).map(|ctx| ctx.client.close())).await;
 
         // Closing those clients has failed the requests that were waiting for locks. Closing the
