@@ -166,14 +166,13 @@ pub(crate) fn recover<D: Disk>(
     let mut target = IntoMemory { seed: options.seed, max_bytes };
     loop {
         let loaded = read_latest(disk, Some(options.learner), options.limits, &numbers, &mut target)?;
-        if let LoadResult::Corrupt(corrupt_file, why) = loaded {
-            let (name, renamed) = (
-                checkpoint_name(corrupt_file),
-                format!("{QUARANTINE_PREFIX}{}", checkpoint_name(corrupt_file)),
-            );
-            disk.rename(&name, &renamed).map_err(CheckpointError::io(format!("set {name} aside")))?;
-            set_aside.push(QuarantinedFile { name, renamed, why });
-            numbers.retain(|number| *number != corrupt_file);
+        if let LoadResult::Corrupt(first, why) = loaded {
+            for (corrupt_file, why) in reject_with_dependents(disk, first, why, &mut numbers) {
+                let name = checkpoint_name(corrupt_file);
+                let renamed = format!("{QUARANTINE_PREFIX}{name}");
+                disk.rename(&name, &renamed).map_err(CheckpointError::io(format!("set {name} aside")))?;
+                set_aside.push(QuarantinedFile { name, renamed, why });
+            }
             continue;
         }
         let LoadResult::Loaded(machine, chain) = loaded else { return Ok(None) };
@@ -232,14 +231,9 @@ pub(crate) fn read_into<D: Disk, T: Target>(
     loop {
         let loaded = read_latest(disk, learner, limits, &numbers, target)?;
         if let LoadResult::Corrupt(first, why) = loaded {
-            let mut corrupt = Some((first, why));
-            while let Some((corrupt_file, why)) = corrupt {
+            for (corrupt_file, why) in reject_with_dependents(disk, first, why, &mut numbers) {
                 let name = checkpoint_name(corrupt_file);
                 flaws.push(QuarantinedFile { renamed: name.clone(), name, why });
-                numbers.retain(|number| *number != corrupt_file);
-                // Also reject the files that build on this one. Otherwise the whole chain would be
-                // loaded again for each of them.
-                corrupt = built_on(disk, corrupt_file, &numbers).map(|next| (next, BASE_IS_MISSING.into()));
             }
             continue;
         }
@@ -256,6 +250,25 @@ pub(crate) fn read_into<D: Disk, T: Target>(
         };
         return Ok(Some((*machine, report)));
     }
+}
+
+/// Removes the corrupt file `first` from `numbers`, along with the files that build on it.
+/// Otherwise the whole chain would be loaded again for each of those. Returns the removed numbers,
+/// each with its reason.
+fn reject_with_dependents<D: Disk>(
+    disk: &mut D,
+    first: u64,
+    why: String,
+    numbers: &mut Vec<u64>,
+) -> Vec<(u64, String)> {
+    let mut rejected = vec![(first, why)];
+    let mut base = first;
+    while let Some(next) = built_on(disk, base, numbers) {
+        rejected.push((next, BASE_IS_MISSING.into()));
+        base = next;
+    }
+    numbers.retain(|number| !(first..=base).contains(number));
+    rejected
 }
 
 /// The number of the file among `numbers` that builds on the file `base`.

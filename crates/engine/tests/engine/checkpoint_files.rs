@@ -40,6 +40,11 @@ fn i12_a_renamed_corrupt_checkpoint_is_never_overwritten() {
 }
 
 #[test]
+fn files_that_build_on_a_corrupt_one_are_rejected_in_one_pass() {
+    scenarios::a_corrupt_base();
+}
+
+#[test]
 fn i14_small_checkpoints_of_a_large_state_are_small_and_make_few_files() {
     scenarios::small_checkpoints();
 }

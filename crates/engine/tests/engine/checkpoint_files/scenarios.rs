@@ -4,12 +4,15 @@
 //!
 //! The tests are in `checkpoint_files.rs`.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::io;
+use std::rc::Rc;
 
 use synod_engine::checkpoint_files::{CheckpointError, CheckpointFiles, Options, RecoveredState, verify};
 use synod_engine::{CheckpointStep, CheckpointWriter};
 use synod_journal::memory::{Fault, MemoryDisk};
-use synod_journal::{Disk, DiskFile};
+use synod_journal::{Capacity, Disk, DiskFile};
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{BatchBuilder, Call, Command, Operation, SessionId};
 use synod_protocol::{ClusterId, LearnerId, Slot};
@@ -146,7 +149,7 @@ fn operations() -> u64 {
 fn with_leftover() -> MemoryDisk {
     let mut disk = MemoryDisk::new();
     let mut file = disk.create("checkpoint.new").unwrap();
-    file.write_at(0, &mut [std::io::IoSlice::new(&[7; 300])]).unwrap();
+    file.write_at(0, &mut [io::IoSlice::new(&[7; 300])]).unwrap();
     file.sync().unwrap();
     disk.sync_directory().unwrap();
     disk
@@ -359,6 +362,65 @@ pub(crate) fn two_damaged_checkpoints() {
         disk.flip_bit(&name, 800);
         assert_eq!(open(&disk).1.set_aside.len(), 1);
         assert_eq!(disk.files().len() as u64, aside, "I12: a checkpoint that was set aside is gone");
+    }
+}
+
+/// The files that build on a corrupt one are rejected without loading the full checkpoint again.
+pub(crate) fn a_corrupt_base() {
+    let (disk, mut incarnation) = (MemoryDisk::new(), Incarnation::new());
+    let (mut files, _) = open(&disk);
+    for keys in [8, 0, 0] {
+        incarnation.apply(keys);
+        incarnation.checkpoint(&mut files).unwrap();
+    }
+    let sizes = disk.sizes();
+    let [(full, _), (base, bytes), _] = &sizes[..] else { panic!("not a chain of three: {sizes:?}") };
+    disk.flip_bit(base, bytes * 8 - 1);
+
+    let opened = Rc::new(RefCell::new(Vec::<String>::new()));
+    let counting = CountingDisk { disk, opened: Rc::clone(&opened) };
+    let (_, recovered) = CheckpointFiles::open(counting, OPTIONS).unwrap();
+    assert_eq!(recovered.set_aside.len(), 2);
+    let loads = opened.borrow().iter().filter(|name| *name == full).count();
+    assert_eq!(loads, 2, "the full checkpoint is loaded once more for each later file");
+}
+
+/// A disk that records the name of each file that is opened.
+struct CountingDisk {
+    disk: MemoryDisk,
+    opened: Rc<RefCell<Vec<String>>>,
+}
+
+impl Disk for CountingDisk {
+    type File = <MemoryDisk as Disk>::File;
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        self.disk.names()
+    }
+
+    fn open(&mut self, name: &str) -> io::Result<Self::File> {
+        self.opened.borrow_mut().push(name.into());
+        self.disk.open(name)
+    }
+
+    fn create(&mut self, name: &str) -> io::Result<Self::File> {
+        self.disk.create(name)
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
+        self.disk.rename(from, to)
+    }
+
+    fn remove(&mut self, name: &str) -> io::Result<()> {
+        self.disk.remove(name)
+    }
+
+    fn sync_directory(&mut self) -> io::Result<()> {
+        self.disk.sync_directory()
+    }
+
+    fn capacity(&self) -> Capacity {
+        self.disk.capacity()
     }
 }
 
