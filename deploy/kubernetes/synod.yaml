@@ -1,6 +1,6 @@
 # Three pods, each a host with one acceptor, one proposer and one learner: the cluster goes on while any pod is down.
 # The gateways have pods of their own, because a pod leaves its Service when any of its containers isn't ready.
-# The resources suit about 1 GB of keys and values: see "Memory and disk" in docs/install.md.
+# The resources suit about 1 GB of keys and values: see "Memory and disk" in docs/production.md.
 
 apiVersion: v1
 kind: Service

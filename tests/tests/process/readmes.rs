@@ -294,8 +294,9 @@ fn the_runbook_for_a_mistaken_delete_brings_the_keys_back() {
 /// These commands need networks of their own, which not every system lets a user make.
 #[test]
 fn its_three_commands_lead_to_five_hosts() {
-    let from = INSTALL.find("<!-- not run: it needs networks").expect("the page still has them");
-    let (_, block) = INSTALL[from..].split_once("```sh\n").expect("a block begins there");
+    let page = include_str!("../../../deploy/docs/production.md");
+    let from = page.find("<!-- not run: it needs networks").expect("the page still has them");
+    let (_, block) = page[from..].split_once("```sh\n").expect("a block begins there");
     let (commands, _) = block.split_once("```").expect("it ends");
     let can = Command::new("unshare").args(["--user", "--map-root-user", "--net", "true"]).status();
     if !can.is_ok_and(|ended| ended.success()) {
