@@ -168,7 +168,7 @@ fn scrape(gateway: &str) -> Entries {
 #[test]
 fn metrics_have_the_names_and_types_that_a_server_exports() {
     let mut manual = Entries::new();
-    for row in rows(&read("deploy/docs/monitoring.md"), "metric") {
+    for row in rows(&read("deploy/docs/metrics.md"), "metric") {
         manual.extend(names(row[0]).map(|name| format!("{name} {}", row[1])));
     }
 
@@ -188,5 +188,5 @@ fn metrics_have_the_names_and_types_that_a_server_exports() {
 
     drop(server);
     std::fs::remove_dir_all(folder).unwrap();
-    assert_same("monitoring.md", &manual, &exported);
+    assert_same("metrics.md", &manual, &exported);
 }
