@@ -22,7 +22,7 @@ use synod_protocol::tuning::Tuning;
 use synod_protocol::{ClientId, NodeId, Slot, Value};
 
 use crate::config::Config;
-use crate::leader::phase2::WindowSpace;
+use crate::leader::pipeline::WindowSpace;
 
 /// A waiting proposal or a learner's report is stale after this many resend rounds. A resend round
 /// is one interval of the leader's retransmission timer.

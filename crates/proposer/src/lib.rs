@@ -9,8 +9,7 @@
 //! |---|---|---|
 //! | `election` | ballots, pre-vote, Phase 1, [`safe_value`] | S4, S5, M5, M7 |
 //! | `leader` | Phase 2, the chosen stream, healing, the quorum check | S6 |
-//! | `handover` | passing the lead to a fitter, quicker or preferred proposer | I26 |
-//! | `suspension` | keeping a ballot while all acceptors are slow | I15 |
+//! | `handover`, `suspension` | passing the lead to a better proposer; keeping it while all acceptors are slow | I26, I15 |
 //! | `progress` | the leader's record of each acceptor | S12, M1 |
 //! | `reconfig` | reconfiguration | M2 to M4, M6, M10 |
 //! | `truncation` | log truncation | S11, M9 |
@@ -56,12 +55,13 @@ use tracing::{debug, info};
 
 pub use compat::*;
 pub use config::Config;
-pub use election::phase1::{Phase1, Phase1Result, Phase1Step};
+pub use election::campaign::Phase1;
+pub use election::phase1::{Phase1Result, Phase1Step};
 pub use election::pre_vote::{PreVote, PreVoteStage};
 pub use election::safe_value;
 pub use leader::Leader;
 pub use leader::healing::{Healing, HealingAction, HealingInput};
-pub use leader::phase2::Pipeline;
+pub use leader::pipeline::Pipeline;
 pub use leader::quorum_check::StepDownReason;
 pub use leader::thrifty::{Deferred, Thrifty};
 pub use timer::Timer;
@@ -70,7 +70,7 @@ pub use truncation::reports::LearnerReports;
 use backpressure::{busy, refuse};
 use cluster_version::HeaderVersion;
 use election::Election;
-use election::phase1::Rerun;
+use election::campaign::Rerun;
 use handover::{Action, Handover, Situation};
 use intake::Intake;
 use phases::{Phase, is_full};
@@ -272,6 +272,7 @@ impl Proposer {
         }
         let leader = Box::new(Leader::new(ballot, result, &self.config.tuning));
         leader.log_elected();
+        self.intake.write_stall.on_elected(ballot, self.config.tuning.times);
         self.lead(leader, effects);
     }
 
@@ -352,7 +353,10 @@ impl Proposer {
                 // The more the acceptors know to be chosen, the less the successor proposes again.
                 self.heartbeat(effects);
             }
-            (Action::Campaign, _) => self.campaign(Rerun::NONE, effects),
+            (Action::Campaign, _) => {
+                self.campaign(Rerun::NONE, effects);
+                self.intake.write_stall.on_handover(self.election.highest_ballot());
+            }
             (Action::Abdicate, _) => {
                 // Its trickle would pass for a sign of life, and fill the link for nothing.
                 self.rosters().acceptors().into_iter().for_each(|acceptor| effects.hang_up(acceptor));
@@ -485,14 +489,6 @@ impl Proposer {
             }
         }
     }
-
-    // Operators' requests.
-
-    fn on_status(&self, from: ClientId, request: u64, effects: &mut Out) {
-        let status =
-            self.phase.status(&self.subscribers, &self.election, self.intake.fair_queue.queued_bytes());
-        effects.send(from, ToClient::Status { request, status: Status::Proposer(status) });
-    }
 }
 
 fn ignore_stale(from: AcceptorId, what: &str) {
@@ -550,7 +546,11 @@ impl Role for Proposer {
                 );
                 effects.send(from, ToClient::Change { request, change });
             }
-            (ToProposer::Status { request }, NodeId::Client(from)) => self.on_status(from, request, effects),
+            (ToProposer::Status { request }, NodeId::Client(from)) => {
+                let waiting_bytes = self.intake.fair_queue.queued_bytes();
+                let status = self.phase.status(&self.subscribers, &self.election, waiting_bytes);
+                effects.send(from, ToClient::Status { request, status: Status::Proposer(status) });
+            }
             (
                 ToProposer::Promise(_)
                 | ToProposer::Nack { .. }

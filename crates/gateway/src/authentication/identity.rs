@@ -49,6 +49,8 @@ static TOKEN_HEADERS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHO
 /// How long to wait for a quorum when rechecking a token that is valid in an outdated view. After
 /// this time, the outdated view is used.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The shortest time between two checks of an idle stream's token.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of verified tokens that a view caches.
 const MAX_VERIFIED: usize = 1_024;
 
@@ -323,5 +325,20 @@ impl Login {
             self.epoch = view.epoch;
         }
         Ok(())
+    }
+
+    /// Waits until [`Login::confirm`] finds the token invalid. This is cancel-safe.
+    pub(crate) async fn revoked(&mut self) {
+        loop {
+            if !self.is_certified {
+                self.authenticator.membership.poller().epoch_ended(self.epoch).await;
+            }
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+
+            // Any other error leaves open whether the token is valid.
+            if matches!(self.confirm().await, Err(EtcdError::BadToken)) {
+                return;
+            }
+        }
     }
 }

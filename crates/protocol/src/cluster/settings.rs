@@ -99,9 +99,13 @@ impl Settings {
     /// The keys of the slow request log and the audit log, which an override may also set.
     #[doc(hidden)]
     pub const LOG_KEYS: [&'static str; 3] = ["slow_request_ms", "slow_request_keys", "audit_log"];
+    /// The keys of the scrub's schedule and rate, which an override may also set.
+    #[doc(hidden)]
+    pub const SCRUB_KEYS: [&'static str; 2] = ["scrub_interval_s", "scrub_bytes_per_s"];
 
-    /// Sets one of [`Settings::LOG_KEYS`]. The error names the kind of value that the key needs.
-    pub(super) fn set_log_key(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+    /// Sets one of [`Settings::LOG_KEYS`] or [`Settings::SCRUB_KEYS`]. The error names the kind of
+    /// value that the key needs.
+    pub(super) fn set_key(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
         let switch = match value {
             "true" | "1" => Ok(true),
             "false" | "0" => Ok(false),
@@ -110,6 +114,12 @@ impl Settings {
         match key {
             "audit_log" => self.audit_log = switch?,
             "slow_request_keys" => self.slow_request_keys = switch?,
+            "scrub_interval_s" => {
+                self.scrub_interval_s = value.parse().or(Err("a whole number of seconds"))?
+            }
+            "scrub_bytes_per_s" => {
+                self.scrub_bytes_per_s = value.parse().or(Err("a whole number of bytes"))?
+            }
             _ => self.slow_request_ms = value.parse().or(Err("a whole number of milliseconds"))?,
         }
         Ok(())
@@ -172,7 +182,7 @@ impl Settings {
 
         if let value @ ..MIN_SCRUB_BYTES_PER_S = self.scrub_bytes_per_s {
             let needed = format!("{MIN_SCRUB_BYTES_PER_S} or more, in bytes");
-            return Err(ClusterError::Number { key: "[settings] scrub_bytes_per_s".into(), value, needed });
+            return Err(ClusterError::Number { key: "scrub_bytes_per_s".into(), value, needed });
         }
 
         let (min, max) = (ClusterVersion::V1, ClusterVersion::NEWEST);

@@ -223,11 +223,16 @@ impl Timeouts {
         self.resend_ms.saturating_sub(self.subscribe_ms + quorum_ms)
     }
 
+    /// The round-trip time to the slowest peer.
+    pub fn farthest_round_trip_ms(&self) -> u64 {
+        self.catch_up_ms.saturating_sub(self.heartbeat_ms)
+    }
+
     /// The timeout for one step of a process other than the leader, such as a successor in a
     /// handover, a new member or a learner. It can be shorter than the election timeout, because
     /// giving up on such a process causes no election.
     pub fn patience_ms(&self) -> u64 {
-        let farthest_ms = self.catch_up_ms.saturating_sub(self.heartbeat_ms);
+        let farthest_ms = self.farthest_round_trip_ms();
         self.election_timeout_ms.min(MAX_PACE_MS + 2 * farthest_ms + self.disk_delay_ms())
     }
 
