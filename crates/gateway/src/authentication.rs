@@ -35,8 +35,8 @@ pub(crate) enum TokenPolicy {
     Sliding,
     /// `jwt`: a token's time to live counts from the login, and using the token doesn't extend it.
     Fixed,
-    /// `jwt` with only a public key: tokens expire as with `Fixed`, but only other members issue
-    /// them.
+    /// `jwt` with only a public key: this gateway accepts tokens, but issues none. Tokens expire as
+    /// with `Fixed`.
     VerifyOnly,
 }
 
@@ -81,8 +81,9 @@ impl Logins {
         &self.denials
     }
 
-    /// Whether a token has passed a fixed expiry time. That is the time in the token if there is
-    /// one. Otherwise it is `ttl_s` seconds after the login, unless expiry is sliding.
+    /// Whether a token has passed its fixed expiry time. If the token contains an expiry time, that
+    /// time applies. Otherwise the token expires `ttl_s` seconds after the login, except under the
+    /// `Sliding` policy, which has no fixed expiry time.
     fn is_past_fixed_end(&self, lifetime: Lifetime, ttl_s: u64) -> bool {
         match lifetime.end {
             Some(end) => unix_seconds() >= end,
@@ -104,8 +105,8 @@ impl Logins {
         }
 
         // The token has no recent use at this gateway, so its time to live counts from the login.
-        // The login may seem to be in the future, because the clocks of two gateways can differ
-        // slightly.
+        // Use the absolute difference, because the token may come from a gateway whose clock is
+        // slightly ahead.
         let is_fresh = unix_seconds().abs_diff(lifetime.issued) <= ttl_s;
         if is_fresh {
             if last_used.len() >= PRUNE_THRESHOLD.get() {

@@ -68,8 +68,8 @@ impl EtcdClient {
         let mut channels = Vec::new();
         let mut first = Err(anyhow::anyhow!("no endpoint of etcd was named"));
         for address in endpoint.split(',').map(str::trim).filter(|address| !address.is_empty()) {
-            // Every endpoint gets a lazy channel for failover. Endpoints are dialled right away
-            // only until one has accepted the connection.
+            // Every endpoint gets a channel, for failover. A lazy channel connects at its first
+            // use. Until one endpoint has accepted a connection, also try to connect right away.
             let mut channel = options.channel(address, true).await?;
             if first.is_err() {
                 first = options.channel(address, false).await.map(|connected| {
@@ -115,8 +115,9 @@ impl EtcdClient {
         Ok(())
     }
 
-    /// Builds a request, and waits until the channel is ready for it. The request requires a
-    /// leader, because a partitioned member would silently report no changes.
+    /// Builds a request, and waits until the channel is ready for it. The request has etcd's
+    /// "require leader" option, so that a partitioned member returns an error instead of silently
+    /// reporting no changes.
     async fn prepare<Q>(&self, message: Q) -> Result<(Grpc<Channel>, Request<Q>)> {
         let channel = self.channels[self.current.load(Ordering::Relaxed)].clone();
         let mut grpc = Grpc::new(channel).max_decoding_message_size(self.max_response_bytes);
@@ -169,7 +170,8 @@ impl EtcdClient {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        // A transport error has a `source`, whereas a status that etcd has sent doesn't.
+        // An endpoint counts as down if it replies `Unavailable`, or after a transport error. A
+        // transport error has a `source`, whereas a status that etcd has sent doesn't.
         let is_down = |status: &Status| {
             status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
         };

@@ -1,6 +1,6 @@
-//! Per-tenant limits on the gateway's time and memory, so that a noisy neighbour can't starve other
-//! tenants (rule A8). A tenant is a user, or a network address if the client isn't authenticated.
-//! The code calls a tenant a `Caller`.
+//! Per-tenant limits on the gateway's time and memory, so that one tenant can't starve the others
+//! (rule A8). A tenant is a user, or a network address if the client isn't authenticated. The code
+//! calls a tenant a `Caller`.
 //!
 //! Each tenant has one [`CallerLimiter`] for all its connections and threads. [`fair_scheduling`]
 //! divides the gateway's time among the tenants, and [`memory_quota`] limits each tenant's memory.
@@ -29,16 +29,19 @@ use tokio::time::Instant;
 use crate::util::lock;
 use response_budget::{CallerUsage, ResponseBudget};
 
-/// How long a tenant's authorization to send large requests is cached.
+/// A tenant may send large requests only if it has permission for at least one key. A successful
+/// check of that is cached for this long.
 const AUTHORIZATION_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of one tenant's responses that may exceed its memory quota at once. Such an
 /// exception to the quota is called an overdraft.
 const MAX_OVERDRAFTS: usize = 4;
-/// A tenant may run one concurrent fetch from the history per this many bytes of its memory quota,
-/// and at least two. A fetched batch is about a quarter of this size.
+/// A lagging watch fetches the events that it has missed from the history, in batches. A tenant may
+/// run one such fetch at a time per this many bytes of its memory quota, but at least two. A batch
+/// is about a quarter of this size.
 const QUOTA_BYTES_PER_FETCH: usize = 8 << 20;
-/// A process runs one concurrent fetch from the history, and one offloaded job, per this many bytes
-/// of its memory limit. It can always run two of each.
+/// Limits the concurrent fetches from the history in the whole process, and likewise the jobs on
+/// blocking threads. Each limit is the process's memory limit divided by this size, but at least
+/// two.
 const MEMORY_BYTES_PER_JOB: u64 = 128 << 20;
 
 /// A tenant: the unit of fair scheduling and of the memory quota.
@@ -51,7 +54,7 @@ pub(crate) enum Caller {
 /// The limiters of all tenants, and the state that they share.
 #[derive(Debug)]
 pub(crate) struct Limiters {
-    /// The work that a tenant may do in one round of fair scheduling.
+    /// The quantum of deficit round robin: the work, in bytes, that a tenant may do in one round.
     quantum_bytes: u64,
     callers: Mutex<HashMap<Caller, Weak<CallerLimiter>>>,
     /// The memory quota of each tenant, from the setting `held_bytes`.
@@ -88,10 +91,11 @@ pub(crate) struct CallerLimiter {
     history_fetches: Semaphore,
     /// The permit for one transaction whose results exceed the memory quota.
     txn_overdraft: Arc<Semaphore>,
-    /// The permit that a snapshot download needs before it takes one of the `overdrafts`, so that
-    /// all downloads together hold at most one.
+    /// A snapshot download must hold this single permit before it takes one of the `overdrafts`.
+    /// All of the tenant's downloads together thus hold at most one overdraft.
     download_overdraft: Arc<Semaphore>,
-    /// Permits for jobs: see [`CallerLimiter::begin_job`] and [`CallerLimiter::offload`].
+    /// Permits for the tenant's expensive jobs, of which two may run at once: see
+    /// [`CallerLimiter::begin_job`] and [`CallerLimiter::offload`].
     jobs: Arc<Semaphore>,
     /// Allows two concurrent password checks, so that one tenant can't starve the logins of others.
     password_checks: Semaphore,
@@ -114,15 +118,16 @@ impl Limiters {
         })
     }
 
-    /// Returns a tenant's limiter, and creates it if necessary. The limiter lives for as long as a
-    /// context or a reservation refers to it.
+    /// Returns a tenant's limiter, and creates it if necessary. The table holds only weak
+    /// references, so the limiter is dropped when no request context or memory reservation uses it.
     pub(crate) fn of(self: &Arc<Self>, caller: Caller) -> Arc<CallerLimiter> {
         let mut callers = lock(&self.callers);
         if let Some(limiter) = callers.get(&caller).and_then(Weak::upgrade) {
             return limiter;
         }
 
-        // Dead entries are swept only when the table would have to grow.
+        // Remove the entries of dropped limiters, but only when the table would otherwise have to
+        // grow.
         if callers.len() == callers.capacity() {
             callers.retain(|_, limiter| limiter.strong_count() > 0);
         }

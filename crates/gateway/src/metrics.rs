@@ -28,8 +28,8 @@ use processes::Processes;
 pub(crate) struct Exporter {
     membership: Arc<Membership>,
     started: Instant,
-    /// Locked while the processes are polled, so that concurrent scrapes cause only one poll at a
-    /// time.
+    /// Locked while the cluster's processes are polled for their metrics, so that concurrent
+    /// scrapes cause only one poll at a time.
     processes: Mutex<Processes>,
 }
 

@@ -54,7 +54,8 @@ use crate::server::port::{Port, Socket};
 use crate::server::rules::PortPlan;
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 
-/// The number of workers on a virtual host, as used in tests. These workers are tasks, not threads.
+/// The number of workers on a virtual host, which is a simulated machine in tests. These workers
+/// are tasks, not threads.
 const VIRTUAL_CORES: usize = 2;
 /// The pause after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -62,7 +63,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// During a shutdown, the gateway closes its connections once no request has been in progress for
-/// this long. A client may keep sending requests until it has read the GOAWAY frame.
+/// this long. It doesn't close them at once, because a client may keep sending requests until it
+/// has read the GOAWAY frame.
 const DRAIN_QUIET: Duration = Duration::from_millis(200);
 
 /// How long a `synod-server` that is shutting down waits for the cluster to close the gateway's
@@ -81,7 +83,8 @@ pub struct ListenConfig {
     /// `HOST:PORT`; `:PORT` for every interface, with IPv4 and IPv6; or a `unix://` or `unixs://`
     /// URL.
     pub address: String,
-    /// The cluster whose `protection` and `gateway_tls` say how clients connect to this port.
+    /// The cluster configuration. Its settings `protection` and `gateway_tls` determine how clients
+    /// connect to this port.
     pub cluster: Cluster,
     /// Whether the port serves only health checks and metrics.
     pub only_health: bool,
@@ -111,8 +114,8 @@ pub struct Server {
     poller: JoinSet<()>,
     workers: Vec<mpsc::UnboundedSender<Accepted>>,
     threads: Vec<thread::JoinHandle<()>>,
-    /// Each worker holds a receiver until it has finished its requests, so the channel closes when
-    /// all workers have drained.
+    /// Signals that all workers have finished their requests during a shutdown. Each worker holds a
+    /// receiver until it has finished, so the channel closes when the last one has.
     draining: watch::Sender<()>,
 }
 
@@ -137,7 +140,8 @@ impl Server {
         Server::bind_in_memory_limit(cluster, ports, settings, None).await
     }
 
-    /// Like [`Server::bind_with`], with the cluster file's setting `memory_bytes`.
+    /// Like [`Server::bind_with`], but with the process's memory limit, from the cluster file's
+    /// setting `memory_bytes`. If it is `None`, the limit is detected.
     ///
     /// # Errors
     /// As [`Server::bind`].
@@ -260,8 +264,9 @@ impl Server {
         Ok(())
     }
 
-    /// Accepts connections until the future is dropped. Closes a new connection if it would leave
-    /// too few file descriptors for the gateway's own connections to the cluster.
+    /// Accepts connections until the future is dropped. A new connection is closed at once if
+    /// keeping it would leave too few file descriptors for the gateway's connections to the
+    /// cluster.
     pub async fn serve(&self) -> Infallible {
         self.membership.poller().wait_for_term().await;
         let mut next_log_at = Instant::now();
@@ -297,8 +302,8 @@ impl Server {
         &self.membership
     }
 
-    /// Like [`Server::close`], but doesn't block, so the calling thread can keep serving the roles
-    /// of a `synod-server`.
+    /// Like [`Server::close`], but asynchronous. In a `synod-server`, the calling thread can thus
+    /// keep running the server's roles while the gateway shuts down.
     pub(crate) async fn drain(self) {
         drop((self.listeners, self.workers));
         self.draining.closed().await;
@@ -315,8 +320,8 @@ impl Server {
     /// were already accepted. Then closes all sessions in the cluster, and joins the worker
     /// threads.
     pub fn close(self) {
-        // Release the ports first. If the cluster is unreachable, closing the sessions blocks until
-        // the deadline.
+        // Release the ports before joining the threads. If the cluster is unreachable, the threads
+        // block until their requests to close the sessions time out.
         drop((self.listeners, self.poller, self.workers));
         self.threads.into_iter().for_each(|thread| drop(thread.join()));
     }
@@ -349,11 +354,13 @@ async fn run_worker(
     tokio::select! {
         biased;
         () = stopping.closed() => {}
-        // A connection with a watch never ends by itself, so also stop when only such RPCs remain.
+        // Don't wait only for the connections to close, because a connection with a watch never
+        // closes by itself. Also stop waiting when only such long-lived RPCs remain.
         _or_timed_out = tokio::time::timeout(REQUEST_TIMEOUT + 2 * DRAIN_QUIET, until_quiet()) => {}
     }
 
-    // If closing the sessions takes long, report this worker as drained, but keep trying.
+    // Close the worker's sessions. If that takes long, drop `draining` so that the shutdown can
+    // continue, and keep trying.
     let mut closed = std::pin::pin!(pool.close());
     if tokio::time::timeout(CLOSE_TIMEOUT, &mut closed).await.is_err() {
         drop(draining);
@@ -361,8 +368,8 @@ async fn run_worker(
     }
 }
 
-/// Completes when no RPC, except streams and waiting `Lock` or `Campaign` requests, has been in
-/// progress for [`DRAIN_QUIET`].
+/// Completes once no short RPC has been in progress for [`DRAIN_QUIET`]. All RPCs are short except
+/// streams, `Lock` and `Campaign`.
 async fn until_quiet() {
     loop {
         let before = metrics::short_calls();

@@ -2,8 +2,9 @@
 //!
 //! The cluster stores passwords as Argon2 hashes, but an etcd that restores a snapshot can only
 //! verify bcrypt hashes. A gateway therefore computes a bcrypt hash whenever it sees a plaintext
-//! password: when the password is set, and at a login. From cluster version 5 on, the gateway
-//! stores that hash in the cluster. At lower versions, the hash exists only in this cache.
+//! password: when the password is set, and at a login. From cluster version 5 on, the cluster can
+//! store that hash too, and the gateway sends it there. At lower cluster versions, the hash exists
+//! only in this cache.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -15,8 +16,8 @@ use synod_client::rights::{EtcdPassword, Secret};
 use synod_client::{CallError, Client, Consistency};
 use synod_protocol::command::AdminCommand;
 
-/// How long a login waits for each request to the cluster that stores its bcrypt hash. The timeout
-/// is short because logins must also work while there is no leader.
+/// The timeout of each request that a login makes to store its bcrypt hash in the cluster. It is
+/// short because a login must also succeed while the cluster has no leader.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maps a user name to two hashes of the user's password: the hash that the cluster stores, and the
@@ -48,8 +49,8 @@ impl BcryptCache {
         password: String,
     ) {
         if let Some(argon2_hash) = cluster_hash.filter(|hash| !is_bcrypt(hash)) {
-            // The error can be ignored: the next login tries again, and a snapshot logs the users
-            // who have no bcrypt hash.
+            // The error can be ignored, because the next login tries again. If a snapshot is taken
+            // before then, the users without a bcrypt hash are logged.
             let _ = self.store(&admin.with_deadline(STORE_TIMEOUT), user, argon2_hash, password).await;
         }
     }
@@ -73,8 +74,8 @@ impl BcryptCache {
             lock(&self.0).insert(user.into(), (argon2_hash.clone(), Secret(hash)));
         }
 
-        // A cluster below version 5 replies with the Argon2 hash instead of `None`, and can't store
-        // a bcrypt hash beside it.
+        // Send the bcrypt hash only if `stored` is `None`. A cluster below version 5 can't store
+        // the bcrypt hash, and replies with the Argon2 hash instead of `None`.
         let (None, Some(hash)) = (stored, self.get(user, &argon2_hash)) else { return Ok(()) };
         admin
             .administer(&AdminCommand::KeepEtcdPasswords(vec![EtcdPassword {

@@ -8,20 +8,26 @@
 //! | valid | the token's user | the token is ignored |
 //! | invalid | rejected | the token is ignored |
 //!
-//! A [`ClientIdentity`] is the identity in the client's certificate. A foreign certificate is one
-//! that the cluster's CA issued for a Synod process or for another cluster. Its holder needs a
-//! valid token, and is never treated as anonymous, because anonymous clients have full access while
-//! authentication is disabled.
+//! A [`ClientIdentity`] is the identity in the client's certificate. A *foreign* certificate is one
+//! that the cluster's CA issued for a Synod process or for another cluster. A client with a foreign
+//! certificate is an exception to the table: it is rejected unless a valid token identifies it.
+//! Treating it as anonymous would give it full access while authentication is disabled.
 //!
-//! Tokens are checked against an [`AuthView`], a cached copy of the cluster's users. A stale view
-//! is normally harmless, because the cluster checks an [`Actor::Login`] again for each operation.
-//! That isn't enough if the cluster was wiped or rolled back. Both events break the connections to
-//! the learners, which invalidates the view.
+//! An *actor* is the identity on whose behalf the cluster runs a request. A valid token normally
+//! yields an [`Actor::Login`].
 //!
-//! The cluster gives an [`Actor::Login`] full access once authentication is disabled. A client with
-//! a user's certificate or a foreign certificate must not gain that access. Such a client therefore
-//! acts as an [`Actor::User`], and its token is checked against a fresh read of that one user every
-//! time.
+//! Tokens are checked against a *view* ([`AuthView`]), which is a cached copy of the cluster's
+//! users. A stale view is normally harmless, because the cluster checks for each operation that the
+//! login is still valid. That check isn't enough if the cluster was wiped or rolled back, so the
+//! view must then be read again. The gateway's cluster poller notices both events, because they
+//! break its connections to the learners. It then advances a counter, the *epoch*, which makes all
+//! views outdated.
+//!
+//! Some clients are *restricted by their certificate*: they have a foreign certificate, or one that
+//! the cluster's CA issued for a user. They must not gain full access when authentication is
+//! disabled, but an [`Actor::Login`] would. Their token therefore yields an [`Actor::User`], whose
+//! permissions always apply. The cluster doesn't check the login of such an actor, so the gateway
+//! reads the token's user from the cluster every time that it checks the token.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -59,12 +65,13 @@ struct AuthView {
     rights: Rights,
     cluster: ClusterId,
     keys: Vec<SigningKey>,
-    /// The cluster poller's epoch just before the read. The view is outdated once the epoch
-    /// changes, which happens whenever the cluster may have been replaced or rolled back.
+    /// The epoch just before the view was read. The view is outdated once the epoch changes, which
+    /// happens whenever the cluster may have been replaced or rolled back.
     epoch: u64,
     /// When the read began.
     read_at: Instant,
-    /// The actor and lifetime of tokens that have a valid signature in this view.
+    /// A cache of the tokens whose signature was found valid in this view, with the actor and the
+    /// lifetime of each.
     verified: Mutex<HashMap<Box<str>, (Actor, Lifetime)>>,
 }
 
@@ -75,7 +82,8 @@ pub(crate) struct Authenticator {
     membership: Arc<Membership>,
     logins: Arc<Logins>,
     view: Mutex<Option<Arc<AuthView>>>,
-    /// Held while the view is read, so that all requests that wait meanwhile share the next read.
+    /// Held while a view is read from the cluster. The requests that queue on this lock meanwhile
+    /// then share a single further read.
     read_lock: tokio::sync::Mutex<()>,
 }
 
@@ -171,8 +179,8 @@ impl Authenticator {
                     Some(Login { authenticator, header, lifetime, is_restricted_by_cert, epoch: view.epoch }),
                 ))
             }
-            // The token has expired, which is an error only while authentication is enabled. `view`
-            // may come from the cache, so read that setting from the cluster.
+            // The token has expired, which is an error only while authentication is enabled. Read
+            // from the cluster whether it is enabled, because `view` may be stale.
             Some(_) if self.admin_client.rights_of("", Consistency::Linearizable).await?.login => {
                 Err(EtcdError::BadToken)
             }
@@ -190,7 +198,8 @@ impl Authenticator {
     }
 
     /// Verifies a token. Returns the view that was used and, if the token is valid, its actor and
-    /// lifetime. The cached view can accept a token, but only a freshly read view can reject one.
+    /// lifetime. If the token is invalid in the cached view, it is checked again in a fresh view
+    /// before it is rejected.
     async fn verify(
         &self,
         text: &str,
@@ -200,9 +209,9 @@ impl Authenticator {
         let check = |view: &AuthView, keys: &[SigningKey]| {
             let token =
                 Token::parse(text, &view.rights).filter(|_| view.rights.login || !is_restricted_by_cert)?;
-            // Unsigned tokens are accepted while a gateway of a release without signing keys is
-            // running. That gateway accepts them anyway, and its clients may connect to any
-            // gateway.
+            // Releases without signing keys issue unsigned tokens. Accept those while a gateway of
+            // such a release is running, because its clients may connect to any gateway. The older
+            // gateway would accept the tokens anyway.
             let is_signed = token.is_signed(view.cluster, keys);
             let is_valid = is_signed.unwrap_or_else(|| poller.accepts_unsigned(token.lifetime.issued));
             let Token { user, since, lifetime, .. } = token;
@@ -229,8 +238,8 @@ impl Authenticator {
             // The token is valid in an outdated view, so try to read a fresh view.
             Some((valid, view)) => match self.read_view(QUORUM_TIMEOUT).await {
                 Ok(fresh) => fresh,
-                // Serializable reads must keep working without a quorum. Keep trusting the outdated
-                // view if it belongs to the same cluster.
+                // The read has failed, but stale reads must keep working without a quorum. So trust
+                // the outdated view, provided that the cluster ID hasn't changed.
                 Err(_) if poller.cluster().await? == view.cluster => return Ok((view, Some(valid))),
                 Err(_) => self.read_view(REQUEST_TIMEOUT).await?,
             },
@@ -240,8 +249,9 @@ impl Authenticator {
             }
             None => match poller.while_has_leader(self.read_view(REQUEST_TIMEOUT)).await {
                 Ok(fresh) => fresh,
-                // Each thread has its own view, and this thread hasn't read one yet. Fall back to a
-                // stale read, which needs no quorum.
+                // The read has failed, and this thread has no cached view, because each thread
+                // reads its own view on first use. Fall back to a stale read, which needs no
+                // quorum.
                 Err(error) if lock(&self.view).is_none() => {
                     let view = Arc::new(self.read(self.admin_client.rights_with(Consistency::Stale)).await?);
                     return check(&view, &view.keys).map(|valid| (view, Some(valid))).ok_or(error);
@@ -262,7 +272,7 @@ impl Authenticator {
         Ok((view, valid))
     }
 
-    /// Awaits the read `rights`, and builds a view from the users that it returns.
+    /// Builds a view from the result of `rights`, which is a request for the cluster's users.
     async fn read(
         &self,
         rights: impl Future<Output = Result<Rights, CallError>>,
@@ -306,17 +316,18 @@ impl Authenticator {
 }
 
 impl Login {
-    /// Whether the token has passed its fixed expiry time. It then can't create watches, even on a
-    /// stream that is already open. Returns false if authentication is known to be disabled.
+    /// Whether the token has passed its fixed expiry time. An expired token can't create watches,
+    /// even on a stream that is already open. Returns false if authentication is known to be
+    /// disabled.
     pub(crate) async fn has_expired(&self) -> bool {
         let Authenticator { admin_client, membership, logins, .. } = &*self.authenticator;
         logins.is_past_fixed_end(self.lifetime, membership.settings().auth_token_ttl)
             && !admin_client.rights_of("", Consistency::Stale).await.is_ok_and(|rights| !rights.login)
     }
 
-    /// Verifies the token again in the two cases that the cluster's own check doesn't cover: the
-    /// client is restricted by its certificate, or the poller's epoch has changed. Fails if the
-    /// token has become invalid.
+    /// Fails if the token has become invalid. The cluster normally detects that itself, so the
+    /// token is verified again only if the client is restricted by its certificate, or the epoch
+    /// has changed.
     pub(crate) async fn confirm(&mut self) -> Result<(), EtcdError> {
         if self.is_restricted_by_cert || self.epoch != self.authenticator.membership.poller().epoch() {
             let (view, valid) =
@@ -335,7 +346,7 @@ impl Login {
             }
             tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
 
-            // Any other error leaves open whether the token is valid.
+            // Keep waiting after any other error, because the token may still be valid.
             if matches!(self.confirm().await, Err(EtcdError::BadToken)) {
                 return;
             }

@@ -81,8 +81,8 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, EtcdError> {
     if host::is_virtual() {
-        // Tests in virtual time hash inline. Their paused clock would advance while this task
-        // waited for a permit that a test on another thread holds.
+        // Tests with a simulated clock hash inline, without a permit. Tests on other threads share
+        // the semaphore, and the simulated clock would jump ahead while this task waited for them.
         return Ok(work());
     }
 

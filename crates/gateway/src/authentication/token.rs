@@ -1,19 +1,25 @@
 //! Issues, parses and verifies authentication tokens.
 //!
-//! A token has the form `USER.SINCE.ISSUED.SIGNATURE.MAC`. The first three parts are its claims:
-//! the user name in hex, the number of the change that created the user or set the password, and
-//! the time of the login. The last two parts are HMAC-SHA256 values.
+//! A token has the form `USER.SINCE.ISSUED.SIGNATURE.MAC`. The last two parts are HMAC-SHA256
+//! values. The first three parts are the token's *claims*:
 //!
-//! The signature is made with a [key](crate::membership::signing_keys) that no backup contains. It
-//! covers the claims, the cluster ID, the user's salted password hash and the cluster's *seal*,
-//! which is a secret stored with the users. The last three are random, so a token is invalid in any
-//! other cluster and for any other password, even if the counter `SINCE` repeats.
+//! - `USER` is the user name in hex.
+//! - `SINCE` identifies the user's current password. The cluster numbers the changes to its users,
+//!   and this is the number of the change that created the user or last set the password.
+//! - `ISSUED` is the time of the login.
 //!
-//! The MAC covers all the text before it, and its key is the seal. Gateways of releases without
-//! signing keys check only the MAC, and issue tokens without a signature.
+//! The signature is made with a [signing key](crate::membership::signing_keys), which no backup
+//! contains. Besides the claims, the signature covers three random values: the cluster ID, the
+//! user's salted password hash, and the *seal*, which is a secret that the cluster stores with its
+//! users. A token is therefore invalid in any other cluster and for any other password, even if
+//! `SINCE` happens to match.
+//!
+//! The MAC covers all the text before it, and uses the seal as its key. Gateways of older releases
+//! have no signing keys. They check only the MAC, and issue tokens without a signature.
 //!
 //! A token with a fixed expiry time has `ISSUED-END` in place of `ISSUED`. Release 0.1.3 can't
-//! parse that form, so it is issued only from cluster version 6 on.
+//! parse that form, so gateways issue it only once the cluster has been upgraded to cluster version
+//! 6.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -41,8 +47,8 @@ impl Lifetime {
     }
 }
 
-/// A token whose MAC is valid, and whose user hasn't been recreated or given a new password since
-/// the token was issued. Its signature isn't verified yet.
+/// A token that has passed all checks except that of its signature. Its MAC is valid, and its user
+/// hasn't been recreated or given a new password since the token was issued.
 pub(super) struct Token<'a> {
     pub(super) user: String,
     /// The number of the change that created the user or set the password. The cluster checks this

@@ -65,9 +65,9 @@ impl ConnectOptions {
             target.connect_timeout(TIMEOUT).http2_keep_alive_interval(TIMEOUT).executor(HostExecutor);
         let connect = |authority: String| async move { Socket::connect(&authority).await?.into_stream() };
 
-        // h2 closes a connection if its unread small frames exceed a budget that grows with the
-        // connection window. The much smaller stream window keeps a watch's unread responses within
-        // that budget.
+        // The h2 crate closes a connection that has too many unread small frames, such as a watch's
+        // responses. Its limit grows with the connection window. So make the connection window much
+        // larger than the stream window, which caps the unread data of a watch.
         let target = target.initial_stream_window_size(2 << 20).initial_connection_window_size(256 << 20);
 
         // Without the boxes, Rust 1.90 fails to prove that this future is `Send`.

@@ -1,6 +1,6 @@
-//! Decompresses gzip requests incrementally. Size and memory limits apply to the output while it
-//! grows, and the thread serves other requests between slices of the work (rule A8: no user can
-//! take all time or memory).
+//! Decompresses gzip requests in small steps (rule A8: no user can take all time or memory). The
+//! size and memory limits are checked after each step, and the task regularly yields so that its
+//! thread can serve other requests.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use crate::limits::request_size::{LARGE_MESSAGE_BYTES, check_length};
 /// Maximum number of compressed bytes that are fed to the decoder in one step. The decoder outputs
 /// at most 32 KiB per step.
 const STEP_BYTES: usize = 1 << 10;
-/// The amount of work, in bytes, after which the task yields. Each step counts as `STEP_BYTES` plus
-/// its output, because a step may output nothing.
+/// The amount of work, in bytes, after which the task yields. A step counts as `STEP_BYTES` plus
+/// the size of its output, so that steps without any output count too.
 const SLICE_BYTES: usize = 16 << 10;
 
 /// Decompresses a request, and fails if the output exceeds `max_bytes`. The output counts against
 /// the tenant's memory quota until the [`Reservation`] is dropped.
 ///
-/// As soon as the request turns out to be large, `authorizer` is used to reject a client that has
-/// no permission for any key.
+/// If `authorizer` is given, the client's permissions are checked as soon as the output exceeds
+/// `LARGE_MESSAGE_BYTES`. A client that has no permission for any key is then rejected.
 pub(crate) async fn decompress(
     mut compressed: &[u8],
     max_bytes: usize,

@@ -1,8 +1,9 @@
-//! Tracks how many of the imported keys exist in etcd, and which lease each key is attached to.
+//! Tracks which lease each key is attached to in etcd, during a live migration from etcd (an
+//! import). Also counts the keys that etcd has in the imported range.
 //!
-//! etcd's watch events don't say why a key was deleted. But when a lease ends, etcd deletes exactly
-//! the keys of that lease in one revision, so the import can recognize such a revision from these
-//! attachments.
+//! The import needs to know when a lease has ended, but etcd's watch events don't say why a key was
+//! deleted. When a lease ends, etcd deletes exactly the keys of that lease in one revision. The
+//! import uses these attachments to recognize such a revision.
 
 use std::collections::BTreeMap;
 
@@ -25,13 +26,14 @@ pub(super) struct Attachments {
 }
 
 impl Attachments {
-    /// Records a key of the initial copy.
+    /// Records a key that was read from etcd before the import began to replay changes.
     pub(super) fn add(&mut self, kv: &KeyValue) {
         self.keys += 1;
         self.set(&kv.key, parse_lease_id(kv.lease));
     }
 
-    /// Updates the total number of keys for the keys that these events create and delete.
+    /// Adjusts the total number of keys: adds the keys that `events` create, and subtracts those
+    /// that they delete.
     pub(super) fn count(&mut self, events: &[Event]) {
         for event in events {
             match event.r#type() {

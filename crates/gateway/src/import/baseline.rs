@@ -1,5 +1,7 @@
-//! Tracks which of Synod's records the import wrote itself, so that it doesn't unknowingly
-//! overwrite or delete a write of one of Synod's clients.
+//! Keeps an import from etcd from destroying writes that clients have made in Synod. The *baseline*
+//! records which of Synod's records the import wrote itself. Those are the import's *own* records,
+//! and only they may be overwritten or deleted. To *claim* a record is to mark it as the import's
+//! own.
 //!
 //! An outage can delay the import at any step and for any length of time, while Synod keeps serving
 //! clients. The whole store is therefore checked before anything is changed, and each record is
@@ -23,10 +25,11 @@ pub(super) enum Start {
     /// Synod has no keys in the imported range.
     #[default]
     NoKeys,
-    /// Synod is at this revision, where an exact copy (one with etcd's revision numbers) left it.
-    /// `None` if that copy has diverged.
+    /// An earlier copy has preserved etcd's revision numbers, and has left Synod at this revision.
+    /// `None` if the revision numbers of the two stores have diverged since.
     Exact(Option<Revision>),
-    /// The state is unknown, so a [survey](super::survey) must look for clients' writes.
+    /// The state is unknown. A [survey](super::survey) must first compare Synod's records with
+    /// etcd's history, to look for clients' writes.
     Unknown,
     /// A survey has found no write of a client.
     Surveyed,
@@ -43,11 +46,13 @@ pub(super) struct Baseline {
     own_until: Revision,
     /// The etcd revision of an earlier import's initial copy, or 0 if there was none.
     first_copy: i64,
-    /// The revisions to which the import has asked Synod to skip ahead.
+    /// The revisions to which the import has asked Synod to jump, without changing any key. If
+    /// Synod is at one of them, no client has written since the jump.
     skips: Vec<Revision>,
     /// The values that the import has written, by the hash of their key.
     copied: HashMap<u64, Copied>,
-    /// Whether `copied` covers every key that this or an earlier import has left in Synod.
+    /// Whether `copied` is complete: it has every key in Synod that an import has written,
+    /// including an earlier import.
     has_all_keys: bool,
     /// The leases that Synod had when the import was resumed. Cleared once the keys have been
     /// copied.
@@ -59,8 +64,7 @@ struct Copied {
     /// The [`content`] hashes of the import's last two puts of this key. Synod may have either
     /// value, because the last put may have failed.
     contents: [u64; 2],
-    /// Whether the key may have been deleted since, together with a lease that the import has
-    /// ended.
+    /// Whether the import itself may have deleted the key since, by ending the key's lease.
     may_be_gone: bool,
 }
 
@@ -127,8 +131,8 @@ impl Baseline {
         self.leases.clear();
     }
 
-    /// Returns false only if the import knows that it never wrote this key, or has deleted the key
-    /// itself.
+    /// Whether Synod may have received this key from an import. Returns false only if the import
+    /// knows that it never wrote the key, or that it has deleted the key itself.
     pub(super) fn may_have_copied(&self, key: &Bytes) -> bool {
         !self.has_all_keys || self.copied.contains_key(&fingerprint(key))
     }
@@ -152,13 +156,13 @@ impl Baseline {
         }
     }
 
-    /// Whether this key must exist in Synod, so that its absence means that a client has deleted
-    /// it.
+    /// Whether the import expects this key to exist in Synod. If such a key is missing, a client
+    /// has deleted it.
     pub(super) fn must_exist(&self, key: &Bytes) -> bool {
         self.copied.get(&fingerprint(key)).is_some_and(|own| !own.may_be_gone)
     }
 
-    /// Records a change of the import that Synod has applied.
+    /// Records that Synod has applied a put or delete that the import sent.
     pub(super) fn on_taken(&mut self, action: &Action<Bytes>) {
         match action {
             Action::Put { key, value, lease } => {
@@ -170,8 +174,9 @@ impl Baseline {
         }
     }
 
-    /// Fails unless Synod is in the expected `Start` state, because clients may then have changed
-    /// it. `reason` explains in the error why the keys need to be copied again.
+    /// Fails unless Synod is in the state that `start` expects. In any other state, clients may
+    /// have written to Synod. `reason` is for the error message, and says why the keys must be
+    /// copied again.
     pub(super) async fn check(&self, client: &Client, keys: &KeyRange, reason: &str) -> Result<()> {
         let is_as_expected = match self.start {
             Start::Unknown => false,
@@ -189,8 +194,8 @@ impl Baseline {
         Ok(())
     }
 
-    /// Whether the import may replace or delete this record, because it wrote the record or was
-    /// allowed to discard clients' writes.
+    /// Whether the import may replace or delete this record. It may if it wrote the record, or if
+    /// the user has allowed it to discard clients' writes.
     pub(super) fn is_own(&self, KeyValue { key, record }: &KeyValue) -> bool {
         self.is_waived
             || record.stamp.modified <= self.own_until

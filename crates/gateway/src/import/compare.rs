@@ -20,8 +20,8 @@ use crate::api::etcdserverpb::KeyValue;
 use crate::convert::{etcd_revision, key_value, parse_lease_id};
 use crate::etcd_client::EtcdClient;
 
-/// How long the comparison waits for a running import that lags behind, both for keys and for
-/// leases.
+/// How long the comparison waits for a running import that lags behind etcd. It applies once to the
+/// keys, and once to the leases.
 const MAX_IMPORT_LAG: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -67,8 +67,8 @@ pub async fn compare(
         }
     }
 
-    // Read both stores at Synod's revision, if etcd had that revision during the wait. Otherwise
-    // read etcd at its newest revision.
+    // Compare at Synod's revision if that lies between etcd's revisions before and after the wait.
+    // Otherwise the stores have no common revision, so read each at its newest revision.
     let newest = at_etcd().await?;
     let is_common = with_revisions && (wanted..=newest).contains(&etcd_revision(in_synod));
     let revision = if is_common { etcd_revision(in_synod) } else { newest };

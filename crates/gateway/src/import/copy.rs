@@ -1,6 +1,9 @@
-//! Copies all of etcd's keys into Synod, as they were at one revision. `load` preserves the keys'
-//! revisions, and needs a cluster that has never been written to. `overwrite` copies the keys as
-//! ordinary writes.
+//! The first phase of an import: copies etcd's keys into Synod, as they were at one revision. There
+//! are two ways to do so. `load` preserves the keys' revisions, but needs a cluster that has never
+//! been written to. `overwrite` uses ordinary writes, so the keys get new revisions.
+//!
+//! Both update the `Baseline`, which records what the import has written, so that the import can
+//! tell its own writes from clients' writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +26,9 @@ use crate::etcd_client::EtcdClient;
 /// Maximum number of ordinary writes in flight.
 const MAX_CALLS: usize = 1_000;
 
-/// Returns the ID of the initial copy of this etcd cluster at this revision. Synod stores the ID in
-/// its lineage, so that a resumed import can recognize its source.
+/// Returns an ID for the copy of this etcd cluster at this revision. Synod stores the ID in its
+/// lineage (the record of where its data came from). A resumed import uses the ID to check that it
+/// is reading from the same etcd.
 pub(super) fn load_id(cluster_id: u64, revision: i64) -> u64 {
     wire::hash_of(&("import", cluster_id, revision)) as u64
 }
@@ -67,8 +71,8 @@ pub(super) async fn load(
         page = next?;
     }
 
-    // Once Synod starts serving, the load can't start over. So first check that etcd hasn't
-    // compacted this revision, and still has the changes that follow it.
+    // `end` makes Synod serve clients, and the load can't start over after that. The import will
+    // need all changes after this revision, so first check that etcd hasn't compacted them.
     source::header(source, &all, header.revision).await?;
 
     // Update the baseline first, because `end` may take effect even if its reply is lost.
@@ -116,8 +120,8 @@ pub(super) async fn overwrite(
             }
         }
 
-        // Claim the values before writing them, because a write may take effect even if its reply
-        // is lost.
+        // Record the values as the import's own before writing them, because a write may take
+        // effect even if its reply is lost.
         for action in actions.values() {
             if let Action::Put { key, value, lease } = action {
                 baseline.claim(key, value, *lease);

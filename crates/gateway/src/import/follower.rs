@@ -1,14 +1,16 @@
 //! Replays etcd's changes in Synod, in order. This is the phase of a live migration that follows
 //! the initial copy.
 //!
-//! The copy is *exact* as long as each etcd revision has the same number in Synod. Each revision
-//! becomes one *step*, and one `Follow` command carries many steps. For an exact copy, the command
-//! names the revision before its first step, and Synod rejects the command if its own revision
-//! differs. A revision that deletes too many keys for one command is sent as range deletes, or as
-//! the end of the keys' lease.
+//! Each etcd revision becomes one *step*, and one `Follow` command carries many steps to Synod. A
+//! revision may delete too many keys to fit into a command. Its step then uses range deletes, or
+//! ends the lease to which the keys are attached.
 //!
-//! Once a client has written to Synod, the copy has *diverged*. etcd's changes are still copied,
-//! but the two stores number their revisions differently.
+//! The copy is *exact* as long as each etcd revision has the same number in Synod. While it is
+//! exact, each command states the revision at which it expects Synod to be. If a client has written
+//! to Synod, the revision differs, and Synod rejects the command.
+//!
+//! The copy has then *diverged*. It also diverges if a revision can't be replayed unchanged. etcd's
+//! changes are still copied after that, but the two stores number their revisions differently.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -51,8 +53,9 @@ struct PlannedStep {
     /// One key that the step changes, and its new value, or `None` for a delete. Reading this key
     /// shows whether the step has taken effect.
     witness: (Bytes, Option<Bytes>),
-    /// The original changes of single keys, if the step uses range deletes. They replace the step
-    /// if the copy diverges, because the ranges are only correct for an exact copy.
+    /// If the step uses range deletes, this holds the revision's original changes, with one delete
+    /// per key. They are sent instead if the copy diverges, because the ranges might then include
+    /// keys that clients have written.
     single_key_actions: Option<Vec<Action<Bytes>>>,
     /// The deletes with which etcd removed the lease's keys, if the step ends a lease.
     deletes: Vec<Action<Bytes>>,
@@ -66,8 +69,8 @@ pub(super) struct Follower {
     /// because it may have been raised.
     limits: Limits,
     leases: Arc<LeaseCopies>,
-    /// Whether the cluster accepts the import's administrative commands. If not, each step is sent
-    /// as an ordinary transaction or lease revocation.
+    /// Whether the cluster accepts `Follow` commands from this import. If not, each step is sent as
+    /// an ordinary transaction or lease revocation.
     can_batch: bool,
     attachments: Attachments,
     /// Every change up to this etcd revision is either applied or in `pending`.
@@ -184,8 +187,9 @@ impl Follower {
         self.exact
     }
 
-    /// Sends the pending steps, and fails if a lease has expired in Synod with its keys. Then ends
-    /// the copies of the leases that have ended in etcd and have no keys.
+    /// Sends the pending steps, and then checks the leases that were copied to Synod. Fails if one
+    /// of them has expired there and lost its keys. Ends those that have no keys and have ended in
+    /// etcd.
     pub(super) async fn settle_leases(&mut self, source: &EtcdClient) -> Result<()> {
         self.flush(source).await?;
         self.leases.check_lapsed(|lease| self.attachments.keys_of(lease)).await?;
@@ -226,9 +230,13 @@ impl Follower {
         self.flush(source).await
     }
 
-    /// Returns the changes of one revision, without the changes that Synod would reject. Those are
-    /// oversized puts, and all but the last change of a key that changes twice. Dropping a change
-    /// makes the copy diverge. Fails if a key with an oversized put is still too large in etcd.
+    /// Returns the changes of one revision, without those that Synod would reject:
+    ///
+    /// - If a key changes more than once, only its last change is kept.
+    /// - A put that exceeds Synod's size limits is dropped. If the key is still too large in etcd's
+    ///   current state, this function fails instead.
+    ///
+    /// Dropping a change makes the copy diverge.
     ///
     /// If etcd has granted a lease ID again with a different TTL, this function also recreates that
     /// lease in Synod.
@@ -307,8 +315,12 @@ impl Follower {
         let fits = self.fits(&actions);
 
         // If the revision deletes exactly the keys of one lease, that lease may have ended in etcd.
-        // After an expiry, the keys must stay in Synod if a client renews the lease there. After a
-        // revocation, ending the lease is only a shorter way to delete many keys.
+        //
+        // - If it has expired, don't replay the deletes. A client may be renewing the lease in
+        //   Synod, and its keys must then stay. End the lease only if no client has renewed it, or
+        //   without `Follow`, let it expire in Synod.
+        // - If it was revoked, replay the deletes. If they don't fit into one command, end the
+        //   lease instead, which deletes the same keys.
         if let Some(lease) = self.attachments.emptied_by(&actions) {
             let end = |unless_renewed_since| PlannedStep {
                 step: FollowStep::End { lease, unless_renewed_since },
@@ -338,8 +350,8 @@ impl Follower {
             }
         }
 
-        // A revision that is too large may fit once its deletes are merged into ranges. Finding the
-        // ranges requires that Synod has applied all earlier revisions.
+        // A revision that is too large may fit once its deletes are merged into ranges. The merge
+        // reads Synod's keys, so first send all earlier revisions.
         let mut ranges = None;
         if !fits {
             self.flush(source).await?;
@@ -382,10 +394,12 @@ impl Follower {
 
     /// Returns the same changes, with each run of deleted keys replaced by one range delete.
     ///
-    /// Synod has exactly the keys that etcd had before these changes. A run of deletes can
-    /// therefore become a range if Synod has no other key in that range, and none of the puts falls
-    /// into it. The runs are found by bisection. For example, if Synod has the keys `a` to `e`, and
-    /// all but `c` are deleted, the result is one range from `a` to `b` and one from `d` to `e`.
+    /// Synod must have exactly the keys that etcd had before these changes. A run of deletes
+    /// becomes a range if that range contains no other key of Synod, and no key that these changes
+    /// put. Otherwise the run is halved, and each half is tried in turn.
+    ///
+    /// For example, suppose that Synod has the keys `a` to `e`, and all but `c` are deleted. The
+    /// result is one range from `a` to `b`, and one from `d` to `e`.
     async fn merge_deletes_into_ranges(&self, actions: &[Action<Bytes>]) -> Result<Vec<Action<Bytes>>> {
         let mut result = Vec::new();
         for same_kind in actions.chunk_by(|one, other| match (one, other) {
@@ -421,7 +435,8 @@ impl Follower {
     /// Sends all pending steps.
     async fn flush(&mut self, source: &EtcdClient) -> Result<()> {
         while !self.pending.is_empty() {
-            // The range deletes are wrong if the copy has diverged since they were planned.
+            // If the copy has diverged, a range delete might remove keys that clients have written.
+            // Replace such a step with its deletes of single keys.
             if !self.is_exact()
                 && let Some(actions) = self.pending[0].single_key_actions.take()
             {
@@ -455,8 +470,9 @@ impl Follower {
     /// change, unless a divergence has already been reported.
     async fn check_steps(&mut self, count: usize) -> Result<()> {
         let mut deleted = BTreeSet::new();
-        // A record that equals one of these puts isn't a client's write, because an earlier attempt
-        // to send these steps may have taken effect.
+        // Collect the puts of these steps. If Synod already has one of their values, that doesn't
+        // count as a client's write, because an earlier attempt to send the steps may have taken
+        // effect.
         let mut puts = BTreeSet::new();
         for planned in self.pending.iter().take(count) {
             let actions = match &planned.step {
@@ -590,9 +606,9 @@ impl Follower {
         Ok(())
     }
 
-    /// Determines whether a command with `count` steps took effect, after its outcome was unknown.
-    /// If so, removes those steps from `pending`. This only matters for an exact copy, because the
-    /// steps can otherwise be repeated safely.
+    /// Finds out whether the last command, which had `count` steps, took effect although its
+    /// outcome was unknown. If so, removes those steps from `pending`. Does nothing unless the copy
+    /// is exact, because only an exact copy is harmed by repeating steps.
     async fn resolve_unknown_outcome(&mut self, count: usize) {
         let Some(before) = self.exact else { return };
         let (key, value) = self.pending[count - 1].witness.clone();

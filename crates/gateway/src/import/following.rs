@@ -1,5 +1,6 @@
-//! The main loop of a live migration after the initial copy. It passes the events of a watch on
-//! etcd to the `Follower`, and reports when Synod has caught up with etcd.
+//! The main loop of a live migration (an import) after the initial copy. It watches etcd, and
+//! passes the events to the `Follower`, which replays them in Synod. It also reports when Synod has
+//! caught up with etcd.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,13 +22,13 @@ use crate::etcd_client::{EtcdClient, etcd_key_range};
 /// How often the loop cleans up the leases that have ended, and checks whether the import should
 /// stop.
 const TICK: Duration = Duration::from_millis(50);
-/// How long the loop waits for the events up to its target revision, before it checks whether any
-/// changes are still missing.
+/// How long the loop waits for the watch to reach the `Target`. After that, and then at this
+/// interval, it checks whether any of etcd's changes are really missing.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Events that have already arrived are applied as one batch, up to about this number.
 const MAX_EVENTS: usize = 4_096;
 
-/// The flags through which the import's work and its shutdown logic communicate.
+/// The flags that the import's main task shares with the task that stops it.
 #[derive(Default)]
 pub(super) struct Signals {
     /// Whether the initial copy is complete, and the import is following etcd's changes.
@@ -54,11 +55,12 @@ impl Following<'_> {
     /// Follows etcd's changes until the import is asked to stop. Returns once Synod has all changes
     /// that etcd had at that moment.
     pub(super) async fn run(mut self, signals: &Signals) -> Result<()> {
-        // Watch from the last copied revision rather than the next, because a compaction at the
-        // next revision would drop that revision's deletes. However, that watch fails as
-        // "compacted" if the source is a Synod cluster that was restored at the last copied
-        // revision. If the source can still read the last copied revision, watch from the next
-        // revision instead.
+        // Start the watch at the last copied revision, not at the next one. If etcd had compacted
+        // at the next revision, a watch from there would miss that revision's deletes.
+        //
+        // The source may also be a Synod cluster that was restored at the last copied revision. It
+        // has no events for that revision, so the watch fails as "compacted". In that case, check
+        // that the revision can still be read, and watch from the next one.
         let last = self.follower.revision();
         match self.watch_from(last, signals).await {
             Err(error) if source::is_compacted(&error) && self.follower.revision() == last => {
@@ -113,8 +115,8 @@ impl Following<'_> {
                         let WatchResponse { events: more, fragment, .. } =
                             arrived?.ok_or_else(|| Status::unavailable("the watch has broken"))?;
                         events.extend(more);
-                        // A Synod gateway may split a large revision into fragments. A revision
-                        // must be applied only when all its fragments have arrived.
+                        // The source may be a Synod gateway, which can split a large revision into
+                        // fragments. Apply a revision only when all its fragments have arrived.
                         if !fragment {
                             complete_len = events.len();
                         }
@@ -141,23 +143,24 @@ impl Following<'_> {
              state, import into a new cluster"
         );
 
-        // A watch on the whole store receives every revision, so waiting for the target is enough.
-        // A watch on a prefix may never see the target revision.
+        // A watch on the whole store receives every revision, so give it time to reach the target.
+        // A watch on a prefix may never receive the target revision, so check for missing changes
+        // at once.
         let delay = if *self.keys == KeyRange::all() { RECHECK_INTERVAL } else { Duration::ZERO };
         Ok(Target { revision, check_at: Instant::now() + delay })
     }
 
-    /// Whether the follower has reached the target, or etcd has no change that Synod lacks. This
-    /// doesn't use etcd's progress notifications, because before etcd 3.5.13 they can overtake
-    /// events.
+    /// Whether the follower has reached the target, or etcd has no change that Synod lacks. etcd's
+    /// progress notifications would be a simpler test, but before etcd 3.5.13 they can arrive ahead
+    /// of the events that they cover.
     async fn has_reached(&self, target: &mut Target) -> Result<bool> {
         let own = self.follower.revision();
         if own >= target.revision || Instant::now() < target.check_at {
             return Ok(own >= target.revision);
         }
 
-        // No change is missing if etcd has no key with a newer revision, and has exactly as many
-        // keys as the follower expects.
+        // No change is missing if etcd has no key with a newer revision (so no put is missing), and
+        // has exactly as many keys as the follower expects (so no delete is missing).
         if !self.follower.is_exact() {
             let newer =
                 RangeRequest { min_mod_revision: own + 1, limit: 1, keys_only: true, ..Default::default() };

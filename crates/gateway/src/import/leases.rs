@@ -1,17 +1,20 @@
-//! Maintains Synod's copies of etcd's leases during a live migration. The import keeps each copy
-//! alive for as long as the lease exists in etcd.
+//! Maintains etcd's leases in Synod during a live migration (an import). For each lease in etcd,
+//! the import grants a *copy* with the same ID in Synod. It keeps the copy alive for as long as the
+//! original exists.
 //!
 //! A lease holder that has switched to Synod renews only the copy. Such a copy is called *held*.
-//! Its holder relies on it for a whole TTL after each renewal, whatever happens in etcd (rule D24:
-//! a lease expires only if it wasn't renewed for its whole TTL). The import therefore forwards
-//! these renewals to etcd, and an expiry in etcd ends the copy only if no client has renewed the
-//! copy.
+//! After each renewal, the holder relies on the copy for a whole TTL, whatever happens in etcd
+//! (rule D24: a lease expires only if it wasn't renewed for its whole TTL). The import therefore
+//! forwards these renewals to etcd. And if the original expires, the import ends the copy only if
+//! the copy isn't held.
 //!
-//! The import's own renewals must not hide the holder's. It therefore renews the copies with the
-//! `Prolong` command, which also reports whether a client has renewed a lease since the previous
-//! `Prolong`. If the import can't use that command, it can only infer a client's renewal from the
-//! lease's idle time. It then never ends a copy because of an expiry in etcd, and lets the copy
-//! expire in Synod.
+//! To see which copies are held, the import must tell a holder's renewals from its own. It
+//! therefore renews the copies with a special command, `Prolong`. The reply shows whether a client
+//! has renewed the lease since the previous `Prolong`.
+//!
+//! The cluster may not accept `Prolong` from this import. The import then uses ordinary renewals,
+//! and infers a client's renewal from a drop in the lease's idle time. In this mode, it doesn't end
+//! a copy whose original has expired, but lets the copy expire in Synod.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -36,8 +39,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(250);
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent requests to either store.
 const MAX_CALLS: usize = 64;
-/// The TTL for the copy of a lease that has already ended in etcd. The changes that delete its keys
-/// will arrive soon.
+/// The TTL for the copy of a lease that has already ended in etcd. Such a copy only has to last
+/// until the import receives the deletes of its keys.
 pub(super) const ENDED_TTL: Duration = Duration::from_secs(60);
 
 /// The last known state of a lease in etcd.
@@ -60,8 +63,8 @@ struct LeaseCopy {
     queried_at: Instant,
     /// When the import last renewed or prolonged the copy.
     renewed_at: Instant,
-    /// The renewal slot that the last `Prolong` recorded for the copy. If Synod has a different
-    /// slot, a client has renewed the copy since.
+    /// Synod records a slot for each lease's last renewal. This is the slot that the import's last
+    /// `Prolong` recorded. If Synod has a different slot, a client has renewed the copy since.
     mark: Option<Slot>,
     /// Used only without `Prolong`: the copy's idle time as Synod reported it in the last round.
     /// `None` if the import renewed the copy in that round.
@@ -98,8 +101,8 @@ impl LeaseCopy {
         }
     }
 
-    /// The interval at which the copy is prolonged. It is also the minimum interval for polling
-    /// etcd about a lease that will expire soon.
+    /// A tenth of the TTL, but at least one round. The copy is prolonged at this interval. If the
+    /// original will expire soon, etcd is polled about it at most this often.
     fn period(&self) -> Duration {
         ROUND_PAUSE.max(self.ttl / 10)
     }
@@ -114,9 +117,9 @@ impl LeaseCopy {
         self.needs_forwarding = true;
     }
 
-    /// Whether the import should keep renewing the copy. After a client has renewed the copy, the
-    /// import only does so until shortly after the expiry time that etcd last reported. Otherwise,
-    /// once etcd is stopped, the import would keep that client's locks alive forever.
+    /// Whether the import should keep renewing the copy. Once a client has renewed the copy, there
+    /// is a limit: the import stops shortly after the expiry time that etcd last reported. Without
+    /// that limit, stopping etcd would make the import keep that client's locks alive forever.
     fn should_keep_alive(&self) -> bool {
         !self.is_gone
             && (self.client_renewed_at.is_none()
@@ -154,7 +157,8 @@ pub(super) struct LeaseCopies {
     /// The leases that Synod had before the import. The import never ends them, even if etcd has a
     /// lease with the same ID.
     foreign: BTreeSet<LeaseId>,
-    /// Stays locked while a command that changes or uses the copies' `mark`s is in flight.
+    /// The lock is held until the reply to a `Prolong` or to a conditional end of a lease arrives,
+    /// so that no `mark` changes in the meantime.
     copies: Mutex<BTreeMap<LeaseId, LeaseCopy>>,
     /// Whether the warning that etcd denies forwarded renewals has been printed.
     has_failed_to_forward: AtomicBool,
@@ -233,14 +237,14 @@ impl LeaseCopies {
         self.is_own(lease) && self.copies.lock().await.get(&lease).is_some_and(|copy| copy.is_outdated)
     }
 
-    /// Whether this is the import's own lease, and it exists in Synod without any keys. Even if the
-    /// import has attached no key to the lease, a client may have.
+    /// Whether the import may end this lease, and the lease exists in Synod without any keys. Synod
+    /// is asked for the number of keys, because a client may have attached some.
     async fn is_unused(&self, lease: LeaseId) -> Result<bool> {
         Ok(self.is_own(lease) && self.client.granted(lease).await?.is_some_and(|info| info.keys == 0))
     }
 
-    /// Revokes a copy that has none of etcd's keys, and stops maintaining it. If a client has
-    /// attached keys, the copy isn't revoked, and is left to its holder.
+    /// Stops maintaining a copy, which must have none of etcd's keys. Also revokes the copy, unless
+    /// a client has attached keys to it.
     pub(super) async fn revoke(&self, lease: LeaseId) -> Result<()> {
         if self.is_unused(lease).await? {
             self.client.revoke(lease).await?;
@@ -305,8 +309,9 @@ impl LeaseCopies {
         Ok(())
     }
 
-    /// Returns the state of a lease after etcd has deleted all of its keys. If the lease can't have
-    /// expired yet, etcd is queried only if `needs_certainty` is true.
+    /// Returns the state of a lease in etcd, after etcd has deleted all of its keys. Queries etcd
+    /// if the lease may have expired by now, or if `needs_certainty` is true. Otherwise returns the
+    /// last known state.
     pub(super) async fn fate(
         &self,
         source: &EtcdClient,
@@ -319,8 +324,9 @@ impl LeaseCopies {
             self.refresh(source, lease).await?;
         }
         if may_have_expired(known().await) {
-            // The reply comes from etcd's leader, which may apply the expiry later than the member
-            // that the import watches. Query again after a pause.
+            // etcd reports that the lease exists, but has no time left. That reply comes from
+            // etcd's leader, which may apply the expiry later than the member that the import
+            // watches. So query again after a pause.
             sleep(ROUND_PAUSE).await;
             self.refresh(source, lease).await?;
         }
@@ -340,9 +346,9 @@ impl LeaseCopies {
 
     /// Sends a `Follow` command, and returns the number of steps that took effect.
     ///
-    /// Fills in `unless_renewed_since` for each step that ends a lease conditionally. The value is
-    /// the copy's current `mark`. If the copy is held, the value is slot 0, so that Synod rejects
-    /// the step.
+    /// A step with `unless_renewed_since` ends a lease only if the lease's last renewal has the
+    /// given slot. This function fills in the copy's `mark` there. If the copy is held, it fills in
+    /// slot 0 instead, so that Synod rejects the step.
     pub(super) async fn follow(&self, mut command: AdminCommand) -> Result<u64, CallError> {
         let mut copies = None;
         if let AdminCommand::Follow { steps, .. } = &mut command {
@@ -359,8 +365,8 @@ impl LeaseCopies {
         Ok(self.client.administer_for_number(&command).await?.value)
     }
 
-    /// Ends the copies of the leases that have no keys, and that have ended in etcd or were granted
-    /// again with a different TTL.
+    /// Ends each copy that has no keys and whose original is gone. The original is gone if it has
+    /// ended in etcd, or if etcd has granted its ID again with a different TTL.
     pub(super) async fn end_unused(&self, has_keys: impl Fn(LeaseId) -> bool) -> Result<()> {
         let revoked =
             self.select(|id, copy| (copy.fate == Fate::Revoked || copy.is_outdated) && !has_keys(id)).await;
@@ -378,8 +384,9 @@ impl LeaseCopies {
         Ok(())
     }
 
-    /// Runs forever, keeping the copies alive and polling the state of their leases in etcd. A
-    /// failed round is ignored, because the next round may still be in time.
+    /// Runs forever, keeping the copies alive and polling the state of their originals in etcd. A
+    /// failed round is ignored, because the next round may still renew the copies before they
+    /// expire.
     pub(super) async fn keep(&self, source: EtcdClient) -> Infallible {
         let at_synod = async {
             loop {
@@ -423,8 +430,9 @@ impl LeaseCopies {
             join_all(commands.iter().map(|command| self.client.administer_for_number(command))).await;
 
         for (some, reply) in due.chunks(u64::BITS as usize).zip(replies) {
-            // If a reply is lost, the copy keeps its old mark. The next `Prolong` then reports a
-            // renewal, which only makes the copy seem held for a while.
+            // If a reply is lost, the copy keeps its old mark. The next `Prolong` may then mistake
+            // this one for a client's renewal. That is harmless: the copy only seems held for a
+            // while.
             let Ok(reply) = reply else { continue };
             for (bit, (lease, _)) in some.iter().enumerate() {
                 let Some(copy) = copies.get_mut(lease) else { continue };
@@ -437,9 +445,9 @@ impl LeaseCopies {
         }
     }
 
-    /// The fallback without `Prolong`: renews the copies that have been idle for two fifths of
-    /// their TTL. A holder renews after a third of the TTL, so only copies without a holder become
-    /// due.
+    /// Keeps the copies alive without `Prolong`, by renewing those that have been idle for two
+    /// fifths of their TTL. A holder renews after a third of the TTL, which is sooner. So the
+    /// import renews only the copies that aren't held.
     async fn renew_idle(&self) {
         let listed = match self.client.leases().await {
             Err(error) if error.is_retryable() => return,
@@ -502,8 +510,8 @@ impl LeaseCopies {
     async fn forward(&self, source: &EtcdClient, lease: LeaseId) -> Result<()> {
         self.update(lease, |copy| copy.needs_forwarding = false).await;
 
-        // `Prolong` sets the same bit for a copy that has ended as for a renewed copy, so check
-        // whether the copy still exists.
+        // The renewal may not be real, because the reply to `Prolong` also reports a copy that has
+        // ended as renewed. So check that the copy still exists.
         if self.client.granted(lease).await?.is_none() {
             self.on_gone(lease).await;
             return Ok(());

@@ -1,5 +1,5 @@
-//! Warns that users and roles are neither imported nor compared, if that could make access control
-//! differ between etcd and Synod.
+//! Prints a warning that an import from etcd neither copies nor compares users and roles. The
+//! warning is omitted if etcd has no users, and authentication is disabled in both stores.
 
 use synod_client::Client;
 use synod_console::println;

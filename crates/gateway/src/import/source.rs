@@ -19,13 +19,14 @@ use crate::api::etcdserverpb::{
 use crate::convert::{etcd_lease_id, parse_lease_id, to_i64};
 use crate::etcd_client::EtcdClient;
 
-/// Maximum number of keys in a page. etcd counts all remaining keys for each page, so few large
-/// pages are cheaper. Pages therefore grow up to this limit if the keys and values are small.
+/// Maximum number of keys in a page. Pages grow up to this limit if their keys and values are
+/// small. A few large pages are cheaper than many small ones, because etcd counts all remaining
+/// keys for each page.
 const PAGE_KEYS: Cap<i64> = Cap::size(20_000, 2..=9);
 const FIRST_PAGE_KEYS: i64 = 64;
-/// The size of keys and values that a page aims for.
+/// The target size of a page's keys and values.
 const PAGE_BYTES: usize = 8 << 20;
-/// A larger page is dropped without being read, and requested again with fewer keys.
+/// A page above this size is dropped without being read, and requested again with fewer keys.
 const MAX_PAGE_BYTES: Cap<usize> = Cap::size(32 << 20, 300..=3_000);
 
 pub(super) fn range_of(prefix: Bytes) -> KeyRange {

@@ -1,16 +1,16 @@
-//! Checks, before a resumed import changes anything, that copying etcd's keys again wouldn't undo a
-//! write that a client has made in Synod.
+//! The survey: a check that runs before a resumed import from etcd changes anything. It makes sure
+//! that copying etcd's keys again wouldn't undo a write that a client has made in Synod.
 //!
-//! A record doesn't show who wrote it. The cluster ID proves nothing either, because an etcd
-//! cluster that was set up again may have its old ID. The survey therefore looks for evidence in
-//! etcd's history that each differing record came from etcd:
+//! A record doesn't show whether a client or an earlier import wrote it. Nor does a matching etcd
+//! cluster ID prove anything, because an etcd that was set up again may have its old ID. So for
+//! each key that differs between the stores, the survey looks for evidence in etcd's history:
 //!
-//! - A record in Synod may be deleted only if etcd had the same value at the same revision.
-//! - A record may be replaced under the same condition, or if it belongs to the initial copy. If
-//!   the earlier copy didn't preserve revisions, it is enough that etcd had the value at any
-//!   revision.
-//! - A key that was deleted in Synod may be recreated only if etcd deleted it too, and created it
-//!   again later.
+//! - The import may delete a record in Synod only if etcd had the same value at the same revision.
+//! - It may replace a record under the same condition, or if the record dates from the earlier
+//!   import's initial copy. If that import didn't preserve revisions, it is enough that etcd had
+//!   the value at any revision.
+//! - It may recreate a key that was deleted in Synod only if etcd deleted the key too, and created
+//!   it again later.
 //!
 //! In two cases, recreating a key only causes a warning: the key's lease has ended in Synod, or
 //! Synod's history doesn't show whether the key ever existed there.
@@ -35,20 +35,20 @@ use crate::etcd_client::{EtcdClient, etcd_key_range};
 
 /// If a watch is silent for this long, it is assumed to have delivered all of etcd's history.
 const HISTORY_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// If one of Synod's revisions is this far above etcd's, an earlier import has raised it, because
-/// that import couldn't preserve revisions.
+/// An import that can't preserve etcd's revisions makes Synod skip far ahead of them. A Synod
+/// revision that is this far above etcd's is taken to be the result of such a skip.
 const RAISED_REVISION_GAP: i64 = 500_000_000;
 
-/// A change that the copy would make, and that might undo a client's write. Each `value` is the
-/// [`content`] hash of Synod's record.
+/// A change that copying the keys would make, and that might undo a client's write. Each `value` is
+/// a hash of the value and the lease of Synod's record: see [`content`].
 enum Conflict {
     /// The key has a different value in etcd. `revision` is the record's revision, if Synod and
     /// etcd number their revisions alike.
     Replace { value: u64, revision: Option<i64> },
     /// The key exists only in Synod.
     Delete { value: u64, revision: i64 },
-    /// The key exists only in etcd, but Synod may have had it. A client is assumed to have deleted
-    /// the key, unless etcd's history shows a delete of the same `value`.
+    /// The key exists only in etcd, but Synod may have had it, and a client may have deleted it.
+    /// The conflict is resolved if etcd's history shows a delete of the same `value`.
     Recreate { value: Option<u64> },
 }
 
@@ -63,8 +63,9 @@ fn content_of(kv: &KeyValue) -> u64 {
     content(&kv.value, parse_lease_id(kv.lease))
 }
 
-/// Fails unless every record that the copy would change was written by an import. Adds the records
-/// that are found to be the import's to `baseline`.
+/// Fails unless an import wrote every record that copying the keys would change. `baseline` is the
+/// import's list of its own records, and the records that turn out to come from etcd are added to
+/// it.
 pub(super) async fn check(
     client: &Client,
     source: &EtcdClient,
@@ -98,8 +99,9 @@ pub(super) async fn check(
     )
 }
 
-/// Fails if keys in Synod are attached to a lease that doesn't exist in etcd. The lease's holder
-/// may have switched to Synod, and may still be using it.
+/// Fails if keys in Synod are attached to a lease that doesn't exist in etcd. The import would
+/// delete those keys, but the lease's holder may have switched to Synod and may still be using
+/// them.
 pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &KeyRange) -> Result<()> {
     let in_etcd = source::leases(source).await?;
     let ended = Vec::from_iter(
@@ -120,8 +122,8 @@ pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &Ke
 }
 
 /// Compares Synod with etcd at etcd's revision `last`, and returns the changes that might undo a
-/// client's write. Also returns the keys that Synod lacks, and for which there is no evidence
-/// whether a client deleted them.
+/// client's write. The second result lists the missing keys that only cause a warning, because
+/// nothing shows whether a client deleted them in Synod.
 async fn find_conflicts(
     client: &Client,
     source: &EtcdClient,
@@ -146,8 +148,11 @@ async fn find_conflicts(
             let [created, revision] =
                 [found.record.stamp.created, found.record.stamp.modified].map(etcd_revision);
 
-            // Synod's record is from the initial copy if the key has the same create revision in
-            // etcd, the record is no newer than that copy, and etcd changed the key after the copy.
+            // Synod's record dates from the initial copy if all of the following hold:
+            //
+            // - The key has the same create revision in both stores.
+            // - Synod's record is no newer than the initial copy.
+            // - etcd has changed the key after the initial copy.
             let is_of_first_copy = |kv: &KeyValue| {
                 kv.create_revision == created && (revision..kv.mod_revision).contains(&first_copy)
             };
@@ -182,14 +187,15 @@ async fn find_conflicts(
                 continue;
             }
 
-            // The copy of a lease expires while no import is running, which deletes its keys
-            // without any client's action.
+            // A lease that was copied to Synod expires there while no import renews it. So if the
+            // key's lease is gone, the key may have been deleted without any client's action.
             let has_expired = lease.is_some_and(|lease| !baseline.had_lease(lease));
             if has_expired || (is_later && deleted.is_none() && had_until.is_none()) {
                 unproven.push(key);
             } else {
-                // A delete of this value in etcd's history is evidence only if the key can't have
-                // had the same value again since that delete.
+                // A delete of the same value in etcd's history can resolve this conflict, but only
+                // if the key can't have had that value again afterwards. So require that etcd has
+                // written the key only once since creating it, and with a different value.
                 let is_earlier =
                     |value: &u64| had_until.is_none() && kv.version == 1 && *value != content_of(kv);
                 let value = deleted.map(|it| it.value).filter(is_earlier);
@@ -231,8 +237,9 @@ async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<(HashMap<u
     Ok((deleted, compacted))
 }
 
-/// Replays etcd's history up to the revision `last`. If a conflicting record turns out to be an
-/// earlier value from etcd, removes the conflict and claims the record for the import.
+/// Reads etcd's history up to the revision `last`. If a conflicting record turns out to be an
+/// earlier value from etcd, removes the conflict, and adds the record to `baseline` as the import's
+/// own.
 async fn resolve_from_etcd_history(
     source: &EtcdClient,
     keys: &KeyRange,
@@ -259,7 +266,8 @@ async fn resolve_from_etcd_history(
         for (kind, after, before) in
             response.events.into_iter().filter_map(|event| Some((event.r#type(), event.kv?, event.prev_kv)))
         {
-            // After a fragment, more events of the same revision may follow.
+            // `reached` is the last revision that has arrived completely. After a fragment, more
+            // events of the same revision may follow.
             reached = after.mod_revision - i64::from(response.fragment);
             let Some(before) = before else { continue };
             let was_copied = match conflicts.get(&before.key) {

@@ -3,12 +3,13 @@
 //!
 //! Requests queue in two places that the gateway controls:
 //!
-//! - In the thread's queue of runnable tasks. One pass through those tasks is one round of deficit
-//!   round robin. A tenant that has used its quantum waits for the next pass, which follows without
-//!   a pause.
-//! - On the connection to a learner, which the thread's anonymous clients share. To keep that queue
-//!   short, a window limits the bytes of lists (range reads) that each tenant is fetching. The size
-//!   of a list is estimated from the tenant's earlier lists.
+//! - In the thread's queue of runnable tasks. The tenants share this queue by deficit round robin,
+//!   and one pass through the tasks is one round. A tenant that has used its quantum waits for the
+//!   next round, which follows without a pause.
+//! - On the connection to a learner, which the thread's anonymous clients share. Large lists (range
+//!   reads) would make this queue long. So each tenant has a *window*, which limits the total size
+//!   of the lists that it is fetching at once. The size of a list is estimated from the tenant's
+//!   earlier lists.
 //!
 //! Neither limit applies to a tenant that has the thread to itself.
 
@@ -24,10 +25,11 @@ use super::CallerLimiter;
 use crate::error::EtcdError;
 use crate::limits::request_size::LARGE_MESSAGE_BYTES;
 
-/// The fixed cost of a request, in bytes. HTTP makes a request more expensive in a gateway than in
-/// a learner.
+/// The fixed cost of a request. Costs are measured in bytes, and a request's size is added to this
+/// cost. It is higher than in a learner, because a gateway also has to process HTTP.
 const CALL_BYTES: u64 = 8 * fair_scheduling::CALL_BYTES;
-/// A tenant counts as having the thread to itself after this many consecutive requests.
+/// A tenant counts as having the thread to itself after this many requests without any from another
+/// tenant.
 const UNCONTENDED_AFTER_CALLS: u64 = 1 << 14;
 /// Maximum estimated bytes of the lists that one tenant is fetching at once. An estimate is capped
 /// at half of this window, so two lists always fit.
@@ -44,7 +46,7 @@ struct Worker {
     /// The number of requests that this thread has scheduled so far.
     calls: u64,
     last_caller: u64,
-    /// The value of `calls` from which `last_caller` counts as having the thread to itself.
+    /// Once `calls` reaches this value, `last_caller` counts as having the thread to itself.
     uncontended_from: u64,
     /// Whether a task is running [`run_rounds`].
     is_running_rounds: bool,

@@ -1,15 +1,15 @@
 //! Throttles failed logins, to slow down password guessing.
 //!
 //! Failures are logged, and counted for each pair of client address and user name. After more than
-//! three consecutive failures, the pair's attempts are checked one at a time with a linear backoff,
-//! whether their passwords are correct or not. For example, the delay is 100 ms after 4 failures,
-//! and reaches its maximum of 2 seconds after 23. Other addresses and other users aren't affected
+//! three consecutive failures, the pair's login attempts must queue, even if their passwords are
+//! correct. They are checked one at a time, with a delay that grows linearly: 100 ms after 4
+//! failures, and the maximum of 2 seconds after 23. Other addresses and other users aren't affected
 //! (rule A8: no user can take all the time).
 //!
 //! The limit counts different passwords rather than requests:
 //!
-//! - A password that is known to be wrong is rejected again without using a turn. Workers that
-//!   still have an old password therefore don't lock out other clients.
+//! - A password that is known to be wrong is rejected again without waiting in the queue. Programs
+//!   that keep retrying an old password therefore don't lock out other clients.
 //! - A password keeps its place in the queue when its client times out and retries. The correct
 //!   password therefore gets its turn even while an attacker is guessing.
 
@@ -32,15 +32,15 @@ const FREE_FAILURES: u32 = 3;
 const FREE_CHECKS: usize = 2;
 /// Each further failure adds this much delay, up to [`MAX_DELAY`].
 const DELAY_STEP: Duration = Duration::from_millis(100);
-/// The longest delay between two checks. Two delays fit into the five seconds for which etcd's
-/// clients wait.
+/// The longest delay between two checks. etcd's clients wait five seconds for a login, which is
+/// enough for two such delays.
 const MAX_DELAY: Duration = Duration::from_secs(2);
 /// The failure count resets after this long without a password check.
 const FAILURE_TTL: Duration = Duration::from_secs(900);
 /// Maximum number of tracked pairs of address and user.
 const MAX_ENTRIES: usize = 4_096;
-/// For each pair of address and user, the maximum number of wrong passwords that are remembered,
-/// and of places in the queue.
+/// How many wrong passwords are remembered for each pair of address and user. The same limit
+/// applies to the remembered places in the queue.
 const MAX_PASSWORDS: usize = 128;
 /// User names are truncated to this length for tracking and logging.
 const MAX_NAME_CHARS: usize = 128;
@@ -53,7 +53,8 @@ pub(crate) struct LoginRateLimiter {
     hasher: RandomState,
 }
 
-/// The attempts of one address and user. Waiting attempts subscribe to its changes.
+/// The login attempts of one address and user. It is a watch channel, so that waiting attempts are
+/// woken when it changes.
 type Queue = watch::Sender<Attempts>;
 
 #[derive(Debug)]
@@ -67,7 +68,7 @@ struct Attempts {
     /// The most recent passwords that were queued but not checked, as pairs of digest and place. A
     /// retry with the same password gets its earlier place back.
     places: VecDeque<(u64, u64)>,
-    /// The highest place handed out so far. Lower places go first.
+    /// The highest place handed out so far. A place is a ticket number, and lower numbers go first.
     last_place: u64,
     /// The places of the waiting attempts, in ascending order.
     waiting: Vec<u64>,
@@ -176,7 +177,8 @@ impl Drop for Attempt<'_> {
 
 impl LoginRateLimiter {
     /// Waits for the attempt's turn, runs the password check `verify`, and records the result.
-    /// `password_and_hash` identifies the attempt by its password and the stored hash.
+    /// `password_and_hash` is the attempted password together with the user's stored hash. Attempts
+    /// with equal values count as retries of the same password.
     pub(crate) async fn check_password(
         &self,
         limiter: &CallerLimiter,
@@ -211,8 +213,8 @@ impl LoginRateLimiter {
     fn queue(&self, key: (Caller, String)) -> Arc<Queue> {
         let mut entries = lock(&self.entries);
         if entries.len() >= MAX_ENTRIES && !entries.contains_key(&key) {
-            // Evict the entry with the fewest failures, so that a flood of other names can't evict
-            // the one under attack.
+            // Evict the entry with the fewest failures. Otherwise an attacker could reset the count
+            // of the targeted user by trying many other user names.
             let rank = |attempts: &Attempts| (attempts.failures(), attempts.checked_at);
             let victim =
                 entries.iter().min_by_key(|(_, queue)| rank(&queue.borrow())).map(|(key, _)| key.clone());

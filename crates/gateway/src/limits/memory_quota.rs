@@ -2,10 +2,11 @@
 //! responses. A tenant, or `Caller`, is a user or the address of an anonymous client. The quota
 //! upholds rules A8 (no user can take all memory) and I14 (memory stays within its limits).
 //!
-//! Requests and watches are rejected at the quota. A response whose data can be read again may only
-//! use half of the quota. Beyond that, the response needs one of a few *overdraft* permits, which
-//! allow it to exceed the limit. If no permit is free, the response is dropped, and its data is
-//! read again once there is a permit.
+//! A request or a watch that would exceed the quota is rejected. Responses are treated differently
+//! if their data can be read from the cluster again. They may fill only half of the quota. A
+//! response that doesn't fit needs an *overdraft* permit, which allows it to exceed the limit. Each
+//! tenant has a few such permits. If none is free, the gateway drops the response's data, waits for
+//! a permit, and reads the data again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -36,17 +37,23 @@ pub(crate) struct Reservation {
     limiter: Arc<CallerLimiter>,
     bytes: usize,
     overdraft: Option<OwnedSemaphorePermit>,
-    /// A large response's share of the response budget, which all tenants have in common.
+    /// A large response's share of the response budget, which is a separate memory limit for all
+    /// tenants together.
     share: Option<Box<Share>>,
 }
 
 /// The memory for one transaction's read results.
 ///
-/// The results count twice, because the encoded response is a second copy. Results up to a quarter
-/// of the quota are charged in this way. Rejecting the results of a committed transaction is
-/// harmful, so one transaction per tenant at a time may continue with an overdraft, until its
-/// results reach three quarters of the quota. For example, with a quota of 64 MiB, results above 16
-/// MiB need the overdraft, and results above 48 MiB fail.
+/// The results are charged twice, because the encoded response is a second copy. The transaction
+/// may already be committed, so rejecting its results is a last resort:
+///
+/// - Results up to a quarter of the quota are charged to the quota, if they fit.
+/// - Otherwise the transaction waits for an overdraft permit. Each tenant has one such permit for
+///   transactions.
+/// - Results above three quarters of the quota are rejected.
+///
+/// For example, with a quota of 64 MiB, results above 16 MiB need the permit, and results above 48
+/// MiB are rejected.
 pub(crate) struct TxnReservation {
     reservation: Reservation,
     /// The bytes of the results so far.
@@ -179,9 +186,10 @@ impl Reservation {
     /// Like [`Reservation::grow_refetchable`], but also charges small data, for an RPC that has
     /// many responses.
     ///
-    /// The tenant must stay within half of its quota, and leave as much of that half free as this
-    /// reservation holds. A large response thus leaves space for small responses. For example, with
-    /// a quota of 64 MiB, one response can reserve at most 16 MiB.
+    /// After the reservation has grown, the tenant's total plus the size of this reservation must
+    /// not exceed half of the quota. A large response thus leaves as much space for other responses
+    /// as it takes itself. For example, with a quota of 64 MiB, one response can reserve at most 16
+    /// MiB.
     pub(crate) fn grow_for_response(&mut self, bytes: usize) -> bool {
         self.grow_within(bytes, (self.limiter.shared.quota_bytes / 2).saturating_sub(self.bytes + bytes))
     }
@@ -213,8 +221,8 @@ impl Reservation {
         Ok(())
     }
 
-    /// Keeps `share` for as long as this reservation, after returning its unneeded part to the
-    /// response budget.
+    /// Returns the unneeded part of `share` to the response budget, and keeps the rest until this
+    /// reservation is dropped.
     pub(crate) fn with_share(mut self, mut share: Share) -> Reservation {
         share.trim();
         self.share = Some(Box::new(share));

@@ -12,11 +12,12 @@ use crate::error::{EtcdError, too_large};
 
 /// The default of etcd's `--max-request-bytes`.
 const DEFAULT_REQUEST_BYTES: usize = 3 << 19;
-/// The allowance on top of the value size limit. A request that exceeds the limit by more than this
-/// is rejected without being read.
+/// How far a request may exceed the size limit for values, or `DEFAULT_REQUEST_BYTES` if that is
+/// larger. A request beyond this allowance is rejected without being read.
 const GRPC_OVERHEAD_BYTES: usize = 1 << 19;
-/// Above this size, a request is worth a round trip to the cluster to check that its client has any
-/// permissions.
+/// A request above this size counts as large. Before buffering it, the gateway asks the cluster
+/// whether the client has permission for any key. For a smaller request, that round trip isn't
+/// worth its cost.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 16 << 10;
 /// Memory that a condition or operation takes while its transaction runs.
 const ENTRY_BYTES: usize = 1 << 10;
@@ -33,8 +34,9 @@ pub(crate) fn txn_memory_bytes(txn: &[u8]) -> Result<usize, EtcdError> {
     }
 }
 
-/// Counts conditions and operations, and returns whether they are within the limits. Fields 2 and 3
-/// of a transaction are operations, and field 4 of an operation is a nested transaction.
+/// Adds the conditions and operations of an encoded transaction to `entries`, and returns whether
+/// they are within the limits. In protobuf, fields 2 and 3 of a transaction hold its operations,
+/// and field 4 of an operation holds a nested transaction.
 fn count_entries(txn: &[u8], depth: u8, entries: &mut usize) -> bool {
     fields(txn).all(|(number, entry)| {
         *entries += 1;

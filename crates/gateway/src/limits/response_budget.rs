@@ -2,9 +2,10 @@
 //! I14: memory stays within its limits). A tenant, or `Caller`, is a user or the address of an
 //! anonymous client.
 //!
-//! A response's size becomes known only as its data arrives. If the data doesn't fit into the
-//! budget, the request drops the data, waits for that much memory, and reads again. Because waiting
-//! requests have released that memory, they don't block each other.
+//! The part of the budget that one response holds is its *share*. A response's size becomes known
+//! only as its data arrives from the cluster. If the data doesn't fit into the budget, the request
+//! drops the data, waits for that much memory, and reads again. Dropping the data first keeps
+//! waiting requests from blocking each other.
 //!
 //! Each tenant must leave memory free in proportion to the memory that it holds, so that it can't
 //! starve the others (rule A8). These are the dynamic thresholds of Choudhury and Hahne (1998).
@@ -24,11 +25,11 @@ use crate::util::lock;
 /// A response up to this size is exempt from the budget, so it takes no lock and never waits. It
 /// only counts against its tenant's memory quota.
 const EXEMPT_BYTES: usize = 4 << 10;
-/// A share grows by this much more than it needs, so that a range read doesn't lock the budget for
-/// each key.
+/// When a share grows, it takes up to this many extra bytes. Otherwise a range read would lock the
+/// budget for each key.
 const SLACK_BYTES: usize = 16 << 10;
-/// How long a request waits for memory. The clients whose responses hold the memory may read very
-/// slowly.
+/// How long a request waits for memory. The wait needs a limit because the memory may be held by
+/// responses whose clients read very slowly.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -49,11 +50,13 @@ impl ResponseBudget {
     }
 }
 
-/// Returns the largest new share for a tenant that already holds `caller_bytes`.
+/// Returns the size of the largest new share that a tenant may take, if its other shares add up to
+/// `caller_bytes`.
 ///
-/// The memory that remains free must be at least a quarter of the tenant's new total. It must also
-/// include an eighth of the new share, for the tenant's smaller responses. For example, if 110 MiB
-/// are free, a tenant that holds nothing can take 80 MiB, which leaves 20 + 10 MiB.
+/// The memory that stays free must cover a quarter of the tenant's new total, which is left for
+/// other tenants. It must also cover an eighth of the new share, which is left for this tenant's
+/// smaller responses. For example, if 110 MiB are free, a tenant that holds nothing can take 80
+/// MiB. That leaves 20 + 10 MiB.
 fn threshold(free_bytes: usize, caller_bytes: usize) -> usize {
     free_bytes.saturating_sub(caller_bytes / 4) / 11 * 8
 }
@@ -86,9 +89,9 @@ impl Share {
         Share { limiter: Arc::clone(limiter), result_bytes: 0, buffer_bytes: 0, granted_bytes: 0 }
     }
 
-    /// Waits for a share of `bytes` for the buffers of a stream. A stream must never be rejected as
-    /// too large, or have to wait until the whole budget is free. It therefore counts as at most
-    /// half of the largest possible share.
+    /// Waits for a share for the buffers of a stream. The share is `bytes` large, but at most half
+    /// of the largest possible share. Without that cap, a stream could be rejected as too large, or
+    /// have to wait until the whole budget is free.
     pub(crate) async fn for_stream(limiter: &Arc<CallerLimiter>, bytes: usize) -> Result<Share, EtcdError> {
         let mut share = Share::new(limiter);
         let bytes = bytes.min(share.max_bytes() / 2);
@@ -149,8 +152,9 @@ impl Share {
         self.shrink_to(self.needed_bytes());
     }
 
-    /// [Rewinds](Share::rewind) the share, and waits for the memory that the failed read needed.
-    /// Takes up to twice that amount, because the failed read may not have seen all the data.
+    /// Prepares to repeat a read that didn't fit into the budget. [Rewinds](Share::rewind) the
+    /// share, and waits for the memory that the read needed. Takes up to twice that amount if it is
+    /// available, because the read may have stopped before it saw all the data.
     pub(crate) async fn wait_to_retry(&mut self, result_bytes: usize) -> Result<(), EtcdError> {
         let needed = self.needed_bytes();
         self.rewind(result_bytes);
@@ -193,9 +197,8 @@ impl Share {
         timeout(WAIT_TIMEOUT, granted).await.map_err(|_| EtcdError::OverBudget)
     }
 
-    /// Tries to raise the granted memory to at least `least` bytes, and as far as the tenant's
-    /// threshold allows up to `most`. Returns false, and changes nothing, if `least` is above the
-    /// threshold.
+    /// Tries to raise the granted memory to `most` bytes, or as close to that as `threshold`
+    /// allows. If not even `least` bytes are allowed, changes nothing and returns false.
     fn try_grant(&mut self, least: usize, most: usize) -> bool {
         let mut free_bytes = lock(&self.limiter.shared.responses.free_bytes);
         let caller_bytes = &self.limiter.responses.bytes;

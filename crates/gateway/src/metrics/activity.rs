@@ -1,5 +1,5 @@
-//! Metrics about the activity of this gateway's clients, under the names of etcd's metrics for its
-//! store, its leases and its health checks.
+//! Metrics about the activity of this gateway's clients. They have the names that etcd uses for the
+//! metrics of its store, its leases and its health checks.
 //!
 //! Most values are derived from the [per-method RPC counters](super::calls), so a put or get needs
 //! no second counter. In etcd, each member counts the writes of the whole cluster. In Synod, each

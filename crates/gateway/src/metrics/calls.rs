@@ -23,10 +23,10 @@ const BOUNDS_US: [u64; 11] =
     [5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000, 10_000_000];
 /// The methods of the KV and Lease services that write. etcd counts their RPCs as proposals.
 const WRITES: [&str; 6] = ["Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke"];
-/// The methods that wait for another client.
+/// The methods that may wait until another client releases a lock or resigns as leader.
 const WAITS: [&str; 2] = ["Lock", "Campaign"];
-/// The other methods that are slow even in a healthy cluster. They scan all keys, change the
-/// membership or the leader, or hash a password.
+/// The methods, besides `WAITS`, that are slow even in a healthy cluster. They scan all keys,
+/// change the membership or the leader, or hash a password.
 const SLOW_BY_DESIGN: [&str; 11] = [
     "Defragment",
     "Hash",
@@ -55,8 +55,9 @@ pub(super) struct MethodCounters {
     started: AtomicU64,
     /// The numbers of finished RPCs, indexed by gRPC status code.
     handled: [AtomicU64; Code::Unauthenticated as usize + 1],
-    /// A histogram of the finished RPCs. Each is counted under the first of [`BOUNDS_US`] that it
-    /// didn't exceed, and the last bucket counts those that exceeded all bounds.
+    /// A histogram of the durations of finished RPCs. Each RPC is counted in one bucket only, that
+    /// of the lowest bound in [`BOUNDS_US`] that it didn't exceed. The last bucket is for the RPCs
+    /// that exceeded all bounds.
     latencies: [AtomicU64; BOUNDS_US.len() + 1],
     latency_sum_us: AtomicU64,
 }
@@ -120,9 +121,10 @@ fn parse_timeout(text: &str) -> Option<Duration> {
     Some(Duration::from_nanos(unit_ns.saturating_mul(number.parse().ok()?)))
 }
 
-/// Chooses the status code for an RPC that its client has abandoned. A client cancels an RPC at its
-/// deadline, but the cancellation may travel faster than the request did. A cancellation in the
-/// last eighth of the timeout therefore counts as `DeadlineExceeded`.
+/// Chooses the status code for an RPC that its client has cancelled: `DeadlineExceeded` if the
+/// client has timed out, and otherwise `Cancelled`. A cancellation in the last eighth of the
+/// timeout counts as timed out. That margin is needed because `elapsed` starts only when the
+/// request arrives, which is later than the client's timer.
 fn abandoned_code(elapsed: Duration, timeout: Option<Duration>) -> Code {
     if timeout.is_some_and(|timeout| elapsed >= timeout - timeout / 8) {
         Code::DeadlineExceeded
@@ -252,8 +254,8 @@ fn code_name(code: i32) -> String {
     }
 }
 
-/// Counts of the RPCs that finish by themselves, which are all except streams, `Lock` and
-/// `Campaign`. A gateway that is shutting down waits for these RPCs.
+/// Counts of the short RPCs, which are all RPCs except streams, `Lock` and `Campaign`. A gateway
+/// that is shutting down waits for the short RPCs to finish.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ShortCalls {
     started: u64,
@@ -296,8 +298,8 @@ pub(super) fn render(page: &mut MetricsPage) {
         }
     }
 
-    // etcd's alerting rule treats unary RPCs that take over 0.15 s in this histogram as a fault, so
-    // the methods that are slow by design are left out.
+    // Leave out the methods that are slow by design. etcd's alerting rule reads this histogram, and
+    // would treat their unary RPCs of over 0.15 s as a fault.
     page.histograms("grpc_server_handling_seconds", "How long calls took, except those that wait by design.");
     for method in METHODS.values().filter(|method| method.started.load(Relaxed) > 0) {
         if !method.is_one_of(&WAITS) && !method.is_one_of(&SLOW_BY_DESIGN) {

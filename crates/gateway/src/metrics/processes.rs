@@ -1,10 +1,13 @@
 //! Emulates etcd's metrics for its log, disks and peers, with data from the cluster's acceptors,
 //! proposers and learners.
 //!
-//! Each scrape requests the status and the counters of every process, so there is no such traffic
-//! unless the gateway is scraped. An acceptor's journal corresponds to etcd's write-ahead log, and
-//! a slot to a proposal. A learner's *step*, which is one iteration of its event loop, corresponds
-//! to a commit to etcd's backend.
+//! On each scrape, the gateway *polls* every process for its status and its counters. These polls
+//! happen only when the gateway is scraped. The results are mapped to etcd's terms:
+//!
+//! - An acceptor's journal corresponds to etcd's write-ahead log.
+//! - A slot corresponds to a proposal.
+//! - A *step* is one iteration of a process's event loop. A learner's step corresponds to a commit
+//!   to etcd's backend.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,9 +33,9 @@ const SLOW_STEP_US: u64 = 1 << 17;
 /// The metrics of one process, accumulated over all polls.
 #[derive(Default)]
 struct Peer {
-    /// The number of seconds for which the process didn't respond, as far as the polls show. etcd
-    /// counts each lost heartbeat here, and its alert looks at the rate. Counting seconds rather
-    /// than failed polls keeps that rate independent of the scrape interval.
+    /// The number of seconds for which the process didn't respond, as far as the polls show. It is
+    /// exported as etcd's count of failed sends to a peer, whose rate etcd's alert checks. If
+    /// failed polls were counted instead of seconds, that rate would depend on the scrape interval.
     failures: u64,
     round_trips: DurationHistogram,
     /// The durations of an acceptor's syncs or a learner's steps, as the process last reported
@@ -52,8 +55,8 @@ struct Reply {
     expired_leases: Option<u64>,
 }
 
-/// Counts the cluster's expired leases. Each learner counts all expiries, but starts at 0 when it
-/// restarts.
+/// Counts the cluster's expired leases. Every learner counts all expiries in the cluster, but its
+/// count returns to 0 when it restarts. This total survives such restarts.
 #[derive(Default)]
 struct ExpiredLeases {
     total: u64,
@@ -62,8 +65,9 @@ struct ExpiredLeases {
 }
 
 impl ExpiredLeases {
-    /// Adds the increase of the first learner that has kept counting since the last poll. If there
-    /// is no such learner, adds the highest count.
+    /// Updates the total from the learners' current `counts`. Uses the first learner that was in
+    /// the last poll too, and whose count hasn't dropped, and adds the increase of its count. If
+    /// there is no such learner, adds the highest count.
     fn update(&mut self, counts: BTreeMap<NodeId, u64>) {
         let Some(highest) = counts.values().max() else { return };
         let increase = counts.iter().find_map(|(node, count)| count.checked_sub(*self.counts.get(node)?));
@@ -75,7 +79,7 @@ impl ExpiredLeases {
 /// The results of all polls so far.
 #[derive(Default)]
 pub(super) struct Processes {
-    /// The cluster with the members that were last discovered.
+    /// The cluster's description, with the members that the last successful discovery found.
     cluster: Option<ScopedCluster>,
     /// When the last poll began.
     polled_at: Option<Instant>,
@@ -87,8 +91,8 @@ pub(super) struct Processes {
     chosen: u64,
     applied: u64,
     keys: u64,
-    /// The storage quota, or the database size plus the least free space of any process if that is
-    /// less.
+    /// The size to which the database can grow. It is the lower of two limits: the storage quota,
+    /// and the current size plus the free space on the fullest disk of any process.
     quota_bytes: Option<u64>,
     /// The oldest revision that can still be read.
     oldest: Option<Revision>,
@@ -104,8 +108,8 @@ pub(super) struct Processes {
 }
 
 impl Processes {
-    /// Polls all members, unless another poll has begun after `asked_at`. `file` is the cluster as
-    /// the cluster file describes it.
+    /// Polls all members. Does nothing if a poll has begun after `asked_at`, because its results
+    /// are fresh enough. `file` is the cluster as the cluster file describes it.
     pub(super) async fn poll_unless_since(
         &mut self,
         asked_at: Instant,
@@ -134,8 +138,9 @@ impl Processes {
         let interval_s = self.polled_at.replace(began).map_or(0, |last| (began - last).as_secs()).max(1);
         self.peers.retain(|node, _| replies.iter().any(|(member, _)| member == node));
 
-        // A firewall may separate the gateways from all acceptors. That isn't a fault while there
-        // is a leader, so the loop below omits the acceptors until one of them has replied.
+        // A firewall may separate the gateways from all acceptors, which isn't a fault. So as long
+        // as no acceptor has ever replied and the cluster has a leader, the loop below omits the
+        // acceptors instead of counting failures.
         let is_acceptor = |node: &NodeId| matches!(node, NodeId::Acceptor(_));
         self.reaches_acceptors |= replies.iter().any(|(node, reply)| is_acceptor(node) && reply.is_ok());
 
@@ -255,7 +260,8 @@ async fn poll_process(mut connection: Connection) -> Result<Reply, RpcError> {
     let health = if matches!(status, Status::Learner(_)) { connection.health().await? } else { None };
     let expired_leases = health.and_then(|health| health.expired_leases);
 
-    // A learner's checkpoints run in the background, so only its steps delay writes.
+    // Choose the durations to report as disk commits. For an acceptor, these are its syncs. For a
+    // learner, they are its steps: its checkpoints run in the background, and don't delay writes.
     let commits = if matches!(status, Status::Learner(_)) { trace.counts.turns } else { trace.counts.synced };
     Ok(Reply { status, round_trip, commits, slow_steps, free_bytes: trace.health.free_bytes, expired_leases })
 }

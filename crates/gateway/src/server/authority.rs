@@ -2,12 +2,13 @@
 //!
 //! etcdctl 3.4 sends `http://10.0.0.1:2379`, and etcd's Go client 3.5.0 sends `#initially=[...]`.
 //! gRPC's C core sends its list of endpoints, or the path of a socket. The h2 crate rejects all of
-//! these. A filter therefore scans header blocks before h2 sees them, and overwrites an invalid
-//! authority in place, so that no length changes (RFC 9113, 6.2; RFC 7541, 5 and 6).
+//! these. A filter therefore scans the header blocks before h2 sees them, and overwrites each byte
+//! of an invalid authority with `~`. That leaves all lengths in the frame and in HPACK, the header
+//! compression, unchanged (RFC 9113, 6.2; RFC 7541, 5 and 6).
 //!
-//! The filter also counts frames. h2 buffers every frame that it can read, at a cost of a few
-//! hundred bytes each, before any request handler can consume them. To limit that memory, the
-//! filter makes the connection's task yield after a number of frames.
+//! The filter also limits h2's memory. h2 reads all available frames before any request handler can
+//! run, and needs a few hundred bytes for each. The filter therefore counts the frames, and makes
+//! the connection's task yield after `FRAMES_PER_TURN` of them.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -160,8 +161,9 @@ pub fn filter_authorities(reader: impl AsyncRead + Unpin) -> impl AsyncRead + Un
 /// Overwrites the authority in the header block that starts at `at`, unless it is valid.
 fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
     loop {
-        // The first bits give the kind of HPACK field. In the order of the arms: indexed field,
-        // literal with indexing, table size update, and the other literals.
+        // The first bits give the kind of the HPACK field, and thus the number of `bits` that
+        // remain for its index. The arms below are, in order: an indexed field, a literal with
+        // indexing, a table size update, and any other literal.
         let (bits, is_literal) = match headers.get(at)? {
             0x80.. => (7, false),
             0x40.. => (6, true),
@@ -175,8 +177,8 @@ fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
 
         let mut is_authority = name == AUTHORITY_INDEX;
 
-        // Index 0 means that the name follows as a literal. The top bit of a literal's first byte
-        // marks the Huffman code.
+        // Index 0 means that the header's name follows as a string. The top bit of a string's first
+        // byte is set if the string is Huffman-coded.
         if name == 0 {
             let (first, length) = (at, read_integer(headers, &mut at, 7)?);
             is_authority =

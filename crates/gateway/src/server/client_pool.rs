@@ -4,11 +4,13 @@
 //! that actor's permissions. All anonymous requests share one client, which has full access unless
 //! authentication is enabled.
 //!
-//! There can be thousands of actors, for example if each host has its own certificate name. All but
-//! the first few clients are therefore [frugal](Client::frugal): they keep only a single
-//! connection. The cluster still knows the actor of each request, so it can enforce permissions
-//! (rule A7) and per-user limits (rule A8). The pool never needs to know whether authentication is
-//! enabled.
+//! There can be thousands of actors, for example if each host has its own certificate name. To save
+//! connections, all but the first few clients are [frugal](Client::frugal), which means that each
+//! keeps only a single connection.
+//!
+//! Because actors don't share a client, the cluster knows the actor of every request. It can thus
+//! enforce permissions (rule A7) and per-user limits (rule A8) itself, and the pool never needs to
+//! know whether authentication is enabled.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -35,14 +37,15 @@ use crate::util::lock;
 
 /// Once this many user contexts are cached, the unused ones are dropped before another is added.
 const MAX_CACHED_USERS: Cap<usize> = Cap::size(256, 1..=2);
-/// The number of users whose clients get their own connections to the leader, which is the fastest
-/// route for writes.
+/// The number of users whose clients aren't frugal. These clients have their own connections to the
+/// leader, which is the fastest route for writes.
 const MAX_DIRECT_USERS: usize = 4;
-/// How long a delete that was applied waits for the number of deleted keys, which etcd's response
-/// must contain.
+/// How long a delete waits for the number of keys that it has deleted, which etcd's response must
+/// contain. A large delete takes effect at once, but the learner counts its keys afterwards.
 const DELETE_COUNT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// The request contexts of one worker thread, with one Synod client for each actor.
+/// The request contexts of one worker thread. Each actor has one context, which holds its Synod
+/// client and its limits.
 pub(crate) struct ClientPool {
     cluster: ScopedCluster,
     options: Options,
@@ -104,7 +107,8 @@ impl ClientPool {
         identity: &ClientIdentity,
         anonymous: &Arc<CallContext>,
     ) -> Result<Arc<CallContext>, EtcdError> {
-        // A client that logs in again may still send its expired token.
+        // Treat a login request as anonymous, because a client that logs in again may still send
+        // its expired token.
         if ["/Authenticate", "/authenticate"].iter().any(|end| request.uri().path().ends_with(end)) {
             return Ok(Arc::clone(anonymous));
         }
@@ -162,8 +166,9 @@ impl ClientPool {
         let users: Vec<_> = lock(&self.users).values().cloned().collect();
         join_all(users.iter().chain([&self.base_context]).map(|ctx| ctx.client.close())).await;
 
-        // Closing those clients has failed the requests that were waiting for locks. Closing the
-        // admin client waits until their keys are deleted.
+        // Closing those clients has failed the requests that were waiting for locks. The admin
+        // client deletes the lock keys of those requests, so close it last. Its `close` waits for
+        // the deletes.
         if let Err(error) = self.base_context.admin_client.close().await {
             tracing::warn!(
                 %error,
@@ -173,9 +178,9 @@ impl ClientPool {
     }
 }
 
-/// Whether this request opens a watch stream without etcd's "require leader" option. Such a request
-/// waits for an outage to end, because etcd's Go client would never resume the watch after a "no
-/// leader" error.
+/// Whether this request should wait for an outage to end, instead of failing. That is the case for
+/// a watch stream without etcd's "require leader" option. After a "no leader" error, etcd's Go
+/// client would never resume such a watch.
 fn waits_through_outages<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     (path == "/etcdserverpb.Watch/Watch" || path.ends_with("/watch")) && !requires_leader(request.headers())

@@ -52,8 +52,8 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const IGNORED_SUBJECT: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 
-/// The identity of a client whose certificate has no common name. As in etcd, such a client counts
-/// as identified, but as a user who doesn't exist.
+/// The identity of a client whose certificate has no common name. As in etcd, such a client isn't
+/// anonymous. It acts as a user with an empty name, who doesn't exist.
 static NAMELESS: ClientIdentity = ClientIdentity::Subject(Some(String::new()));
 
 type ConnectionError = Box<dyn Error + Send + Sync>;
@@ -99,7 +99,8 @@ pub(crate) async fn serve(
         Either::Left(socket) => {
             (socket.peer_address()?.ip(), socket.local_address()?.ip().to_canonical().is_loopback())
         }
-        // Browsers can't connect to a Unix socket, so it needs no check against DNS rebinding.
+        // Browsers can't connect to a Unix socket, so the check against DNS rebinding is
+        // unnecessary. That check applies only to loopback connections, so don't count this as one.
         Either::Right(_) => (Ipv4Addr::LOCALHOST.into(), false),
     };
 
@@ -127,8 +128,8 @@ pub(crate) async fn serve(
     });
     let reader = AuthorityFilter::new(reader, Arc::clone(&connection.is_active));
 
-    // A worker that is shutting down waits for all receivers of `stopping`. Keep this receiver
-    // until the pending responses are written.
+    // Pass on a clone of `stopping`, and keep the original until the pending responses are written.
+    // A worker that is shutting down waits for all receivers of `stopping` to be dropped.
     let served = write_batched(writer, |buffer| connection.serve_http(reader, buffer, stopping.clone()));
     let silence = async {
         tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
@@ -202,9 +203,9 @@ impl Connection {
             // A proxy that translates JSON to gRPC sets this header. The certificate is then the
             // proxy's, and doesn't identify the client.
             SubjectCounts::InGrpc if is_grpc => !request.headers().contains_key("grpcgateway-accept"),
-            // etcd's built-in JSON proxy derives `grpcgateway-accept` from `Accept`. Go clients
-            // don't send `Accept`, so a certificate without a common name identifies them even in
-            // JSON.
+            // etcd passes JSON requests through such a proxy of its own, which sets that header
+            // only if the request has `Accept`. Go clients don't send `Accept`. So for them, as in
+            // etcd, a certificate without a common name applies in JSON too.
             SubjectCounts::InGrpc => name.is_none() && !request.headers().contains_key("accept"),
             SubjectCounts::Never => false,
         };
@@ -214,16 +215,17 @@ impl Connection {
         if name.is_some() { &self.identity } else { &NAMELESS }
     }
 
-    /// Returns the context for a certificate without a common name. Clients with such certificates
-    /// are unrelated to each other, so each counts against the limits of its own address.
+    /// Returns the context for a certificate without a common name. All such clients act as the
+    /// same user, but they are unrelated and shouldn't share that user's limits. So this context
+    /// uses the limits of the client's address.
     fn limited_by_address(&self, nameless: &CallContext) -> Arc<CallContext> {
         Arc::clone(self.nameless.get_or_init(|| {
             Arc::new(CallContext { limiter: Arc::clone(&self.anonymous.limiter), ..nameless.clone() })
         }))
     }
 
-    /// Whether authentication is enabled, and the certificate has a common name that this port
-    /// ignores in JSON requests. etcd rejects such requests.
+    /// Whether a JSON request must be rejected because its certificate's common name would be
+    /// ignored. As in etcd, this applies only while authentication is enabled.
     async fn would_ignore_subject(&self) -> bool {
         matches!(self.identity, ClientIdentity::Subject(Some(_)))
             && self.port.rules.subject_counts == SubjectCounts::InGrpc
@@ -245,8 +247,8 @@ impl Connection {
         let content_type =
             request.headers().get(CONTENT_TYPE).map_or(&b""[..], |content_type| content_type.as_bytes());
         let is_grpc = content_type.starts_with(b"application/grpc");
-        // gRPC over HTTP/2 is exempt from the checks of `Host`. Browsers don't speak HTTP/2 without
-        // TLS, and gRPC clients send all kinds of host names.
+        // The checks of `Host` protect against browsers, and gRPC over HTTP/2 is exempt from them.
+        // Browsers don't speak HTTP/2 without TLS, and gRPC clients send all kinds of host names.
         let is_web = !(is_grpc && request.version() == Version::HTTP_2);
 
         let PortPlan { config, rules } = &*self.port;
@@ -295,8 +297,8 @@ impl Connection {
         };
         let method = json_method.unwrap_or(request.uri().path().trim_start_matches('/'));
         let is_watch = method == "etcdserverpb.Watch/Watch";
-        // Clients of JSON streams expect each message in one HTTP chunk, so these responses must
-        // not be split into slices.
+        // Large responses may be split into slices below, to track how fast the client reads. JSON
+        // streams must not be split, because their clients expect each message in one HTTP chunk.
         let is_json_stream =
             !is_grpc && ["/Observe", "/RangeStream", "/Snapshot"].iter().any(|end| method.ends_with(end));
 
@@ -305,9 +307,10 @@ impl Connection {
         let mut timer =
             CallTimer::start(recorder.method(), recorder.began(), self.peer.address(), &mut request);
 
-        // The gateway may have no leader because it rejects the cluster that answers at its
-        // members' addresses. In that case, fail immediately with the reason. Most clients would
-        // time out before the gateway's own deadline, and would never see the reason.
+        // The gateway may be without a leader because a different cluster answers at the members'
+        // addresses, and the gateway refuses to use it. In that case, fail immediately with that
+        // reason. If the request waited for the gateway's deadline, most clients would time out
+        // first, and never see the reason.
         let fails_fast = !self.anonymous.membership.poller().has_leader()
             && self.anonymous.client.firm_refusal().is_some();
         let found = if fails_fast {
@@ -354,8 +357,10 @@ impl Connection {
         };
         timer.observe(&mut response, |response| response.extensions().get::<Paced>().is_some());
 
-        // Track how fast the client reads a watch stream, or a response whose tenant holds part of
-        // the response budget. A client that stops reading can then be disconnected.
+        // Track how fast the client reads, so that a client that stops reading can be disconnected.
+        // This applies to watch streams, which have an `origin.progress()`. It also applies to
+        // other responses while their tenant holds part of the response budget, the memory that all
+        // tenants share for large responses.
         match origin.progress() {
             Some(progress) if version != Version::HTTP_2 => {
                 response.extensions_mut().insert(progress.clone());

@@ -19,16 +19,18 @@ use crate::metrics::activity::{HEALTHY, UNHEALTHY};
 use crate::server::http::text_response;
 use crate::version::{CLUSTER_VERSION, VERSION};
 
-/// etcd's readiness checks. `/livez` runs only `serializable_read`, which always passes, because
-/// restarting a gateway that responds would fix nothing.
+/// The names of etcd's readiness checks. `/livez` runs only `serializable_read`, which always
+/// passes here. A failed liveness check causes a restart, and restarting a gateway that still
+/// responds would fix nothing.
 const CHECKS: [&str; 4] = ["linearizable_read", "serializable_read", "data_corruption", "non_learner"];
 
-/// The extra readiness check of a `synod-server`: whether all its roles are ready.
+/// The extra readiness check of a `synod-server`: whether its acceptor, proposer and learner are
+/// ready.
 const ROLES: &str = "roles";
 
 /// The etcd alarms that make `/health` fail.
 const ALARMS: [&str; 2] = ["NOSPACE", "CORRUPT"];
-/// The check in `/health` of whether the cluster can rely on this member.
+/// The check that makes `/health` fail if a role of this server isn't ready or is unreliable.
 const VOTE: &str = "vote";
 
 /// Responds to a health check, `/version` or `/metrics`. Returns `None` for any other path.
@@ -64,14 +66,15 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
     };
 
     checks.retain(|check| !has_param(&format!("exclude={check}")));
-    // The roles only become ready with a quorum and, on a non-voting member (a learner in etcd's
-    // sense), after its promotion. If the request excludes the check for either condition,
-    // `/readyz` must skip the roles too.
+    // A request to `/readyz` may exclude `linearizable_read`, to pass without a quorum. It may also
+    // exclude `non_learner`, to pass on a member that hasn't been promoted to a voter yet. The
+    // roles aren't ready in either situation, so skip their check too.
     if !checks.contains(&CHECKS[0]) || !checks.contains(&CHECKS[3]) && ctx.membership.is_learner() {
         checks.retain(|check| *check != ROLES || uri.path() != "/readyz");
     }
 
-    // A liveness probe must not wait for a role that is stuck.
+    // A liveness check must not wait for a role that is stuck, so it doesn't query this server's
+    // roles.
     let is_liveness = uri.path().starts_with("/livez") || has_param("serializable=true");
     let condition = if is_liveness {
         Condition::of_cluster(&ctx.membership)

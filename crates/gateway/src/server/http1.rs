@@ -57,10 +57,11 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
 
     let mut http = Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-    // A client that closes its side of the connection has given up, so its request is cancelled.
+    // Disallow half-closed connections. A client that closes its side has given up, so its request
+    // should be cancelled.
     http.max_buf_size(BUFFER_BYTES).max_headers(MAX_HEADERS).half_close(false);
-    // Without vectored writes, hyper would copy each chunk immediately, which would hide how fast
-    // the client reads.
+    // With vectored writes, hyper consumes a chunk only as it writes the chunk, which lets
+    // `Tracked` see how fast the client reads. Otherwise hyper would copy the whole chunk at once.
     http.writev(true);
 
     let mut served = pin!(http.serve_connection(TokioIo::new(stream), service));

@@ -1,9 +1,10 @@
 //! Serves HTTP/2 connections with the h2 crate, and sets h2's limits to suit the traffic of etcd
 //! clients.
 //!
-//! h2 is used directly because hyper's server hides the limits and the flow control that the
-//! [inbox](super::inbox) needs. Each RPC has its own task, which ends when the client resets the
-//! stream or the connection ends. `deploy/docs/etcd.md` lists the connection limits for users.
+//! h2 is used directly because hyper's server doesn't expose its limits or its flow control. The
+//! [inbox](super::inbox), which buffers a request's unread body, needs both. Each RPC has its own
+//! task, which is cancelled if the client resets the stream or the connection ends. The connection
+//! limits are documented in `deploy/docs/etcd.md`.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -35,23 +36,25 @@ use crate::server::router::head_bytes;
 use crate::server::rules::PortRules;
 use crate::server::unread;
 
-/// The flow-control window of one stream, which limits its unread bytes. That is enough for about
-/// 70,000 lease renewals, or for a large value in two round trips.
+/// The largest flow-control window of one stream. The window limits the stream's unread bytes. This
+/// size holds about 70,000 lease renewals, and lets a large value arrive in two round trips.
 const STREAM_WINDOW_BYTES: u64 = 1 << 20;
 /// A connection's window is this many times as large as a stream's, so an RPC that reads nothing
-/// doesn't block the others. The connection's window still fits into the memory quota.
+/// doesn't block the others. With a small memory quota, both windows shrink so that the
+/// connection's window fits into the quota.
 const WINDOWS_PER_CONNECTION: u32 = 16;
 /// Maximum size of a request's headers. For comparison, a token has about 200 bytes.
 const MAX_HEADER_BYTES: u32 = 16 << 10;
-/// Maximum number of stream resets of each kind that h2 tracks or tolerates. The limit is high
-/// because clients cancel all their requests at once when a deadline passes.
+/// The value for each of h2's three limits on reset streams. It is high because clients cancel all
+/// their requests at once when a deadline passes.
 const MAX_RESETS: usize = 1 << 16;
 /// How long h2 ignores frames for a stream that it has reset. The client may have sent them before
 /// it learned of the reset.
 const RESET_DURATION: Duration = Duration::from_secs(10);
 
-/// Maximum number of concurrent RPCs on a connection. This is twice as many as the memory quota
-/// allows, so that an RPC beyond the quota gets an error instead of waiting in the client.
+/// Maximum number of concurrent RPCs on a connection, given the per-tenant memory quota
+/// `held_bytes`. It is twice the number that fits into the quota, so a client reaches the quota
+/// first and gets an error. At this limit, its RPCs would silently wait instead.
 pub(crate) fn max_calls(held_bytes: u64) -> u32 {
     (held_bytes / SMALL_MESSAGE_BYTES as u64 * 2).clamp(1 << 10, 1 << 20) as u32
 }
@@ -69,21 +72,22 @@ fn settings(held_bytes: u64, rules: &PortRules) -> Builder {
         .max_concurrent_streams(max_calls.min(rules.max_streams))
         .max_frame_size(MAX_FRAME_BYTES as u32)
         .max_header_list_size(MAX_HEADER_BYTES)
-        // Disable h2's budget for unread small frames. The inbox removes frames from h2
-        // immediately, and the budget would permanently count the frames of RPCs that have ended.
+        // Disable h2's limit on unread small frames. It is unnecessary, because the inbox takes all
+        // frames out of h2 immediately. It would also keep counting the frames of RPCs that have
+        // ended.
         .data_frame_budget(usize::MAX)
         .max_pending_accept_reset_streams(MAX_RESETS)
         .max_concurrent_reset_streams(MAX_RESETS)
         .max_local_error_reset_streams(Some(MAX_RESETS))
         .reset_stream_duration(RESET_DURATION)
-        // With this size, a stream has send capacity only when everything that it has sent is
-        // written. `BodySender` relies on that to pace responses.
+        // With a buffer of one byte, a stream has send capacity only when all its earlier data has
+        // been written. `BodySender` uses that to wait until a frame is written.
         .max_send_buffer_size(1);
     builder
 }
 
-/// Serves a connection until it ends. A request's memory is charged to `limiter` until the request
-/// has been authenticated.
+/// Serves a connection until it ends. `limiter` belongs to the client's address. A request's memory
+/// is charged to it until the request has been authenticated.
 pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     limiter: &Arc<CallerLimiter>,
@@ -140,8 +144,9 @@ impl RequestKind {
     }
 }
 
-/// Sends keepalive pings, and completes when the client sends nothing at all within the timeout
-/// after a ping. Any bytes count, because the pong may be queued behind the client's data.
+/// Sends keepalive pings, and completes if the client stays silent for the whole timeout after a
+/// ping. Any bytes from the client count as a reply, because the pong may be queued behind other
+/// data.
 async fn until_silent(pings: Option<PingPong>, rules: &PortRules, was_heard: &AtomicBool) {
     let is_off = rules.ping_interval.is_zero() || rules.ping_timeout.is_zero();
     let (Some(mut pings), false) = (pings, is_off) else { return std::future::pending().await };
@@ -179,9 +184,9 @@ async fn serve_call(
     let mut response = response.await?;
     drop(handler);
 
-    // If the handler has abandoned the request, read and discard the rest. Skip this at the memory
-    // quota, or a tenant could keep any number of rejected RPCs open (rule A8: no user can take all
-    // memory).
+    // If the handler hasn't read the whole request, read and discard the rest, so that the client
+    // receives the response. Skip this if the address has reached its memory quota. Otherwise a
+    // client could keep any number of rejected RPCs open (rule A8: no user can take all memory).
     if let Some(drain) = inbox.drain()
         && let Ok(reservation) = limiter.reserve(SMALL_MESSAGE_BYTES)
     {
@@ -208,9 +213,9 @@ async fn serve_call(
     .await
 }
 
-/// Charges a fixed-length body, such as a health check's or an error's text, to the quota of the
-/// client's address. Otherwise a client could leave any number of them unread. At the quota, the
-/// response is sent without its body.
+/// Charges a fixed-length body, such as the text of a health check or an error, to the memory quota
+/// of the client's address. Otherwise a client could leave any number of such responses unread. If
+/// the body doesn't fit into the quota, the response is sent without it.
 fn charge_text(mut response: Response<Body>, length: u64, limiter: &Arc<CallerLimiter>) -> Response<Body> {
     let Ok(reservation) = limiter.reserve(SMALL_MESSAGE_BYTES + length as usize) else {
         return response.map(|_| Body::empty());

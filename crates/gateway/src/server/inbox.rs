@@ -1,11 +1,13 @@
-//! Buffers the part of an HTTP/2 request's body that has arrived, but that the handler hasn't read
-//! yet.
+//! The *inbox* of an HTTP/2 request: a buffer for the part of its body that has arrived, but that
+//! the handler hasn't read yet.
 //!
-//! etcd clients send each lease renewal and each watch request in a frame of a few bytes, but h2
-//! needs a few hundred bytes of memory per unread frame. The inbox therefore removes frames from h2
-//! immediately, and concatenates them. The client's window reopens only when the handler reads the
-//! bytes, so flow control still limits them (RFC 9113, 5.2). They also count against the tenant's
-//! memory quota (rule A8: no user can take all memory).
+//! etcd clients send each lease renewal and each watch request in a frame of a few bytes, but the
+//! h2 crate needs a few hundred bytes of memory per unread frame. The inbox therefore takes frames
+//! out of h2 immediately, and concatenates them.
+//!
+//! Flow control still limits the buffered bytes, because the client's window reopens only when the
+//! handler reads them (RFC 9113, 5.2). The bytes also count against the tenant's memory quota (rule
+//! A8: no user can take all memory).
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -32,8 +34,8 @@ const CHUNK_BYTES: usize = 4 << 10;
 pub(super) struct Inbox(Arc<Mutex<Unread>>);
 
 struct Unread {
-    /// `None` if the request was abandoned, and its stream has either ended or been taken by
-    /// `drain`.
+    /// h2's stream for the request's body. After the request is abandoned, it becomes `None` when
+    /// the body ends or `drain` takes the stream.
     stream: Option<RecvStream>,
     /// Whether the handler has dropped the body, or the request has exceeded the memory quota.
     /// Further data is then discarded.
@@ -59,7 +61,8 @@ impl Inbox {
     /// Returns an inbox that charges its memory to `limiter`, and the request body that reads from
     /// the inbox.
     pub(super) fn new(stream: RecvStream, head_bytes: usize, limiter: &Arc<CallerLimiter>) -> (Inbox, Body) {
-        // Large headers keep their read buffers alive too.
+        // Large headers keep the buffers into which they were read alive, so charge a multiple of
+        // their size.
         let head_bytes = if head_bytes > SMALL_MESSAGE_BYTES / 2 { 3 * head_bytes } else { 0 };
         let mut unread = Unread {
             head_bytes,
@@ -77,8 +80,8 @@ impl Inbox {
         (inbox.clone(), Body::new(Reader(inbox)))
     }
 
-    /// Moves the charge for the inbox's memory to another tenant, once the request is
-    /// authenticated.
+    /// Moves the charge for the inbox's memory from the client's address to the user's `limiter`,
+    /// once the request is authenticated.
     pub(super) fn charge_to(&self, limiter: &Arc<CallerLimiter>) {
         let mut unread = lock(&self.0);
         unread.reservation = limiter.empty_reservation();

@@ -170,8 +170,8 @@ pub(crate) async fn transcode_call(
         return Err(status);
     }
 
-    // The body is a single frame, so `to_bytes` doesn't copy it, and it keeps holding the request's
-    // memory reservations.
+    // The body is a single frame, so `to_bytes` doesn't copy it. That matters because the original
+    // bytes hold the request's memory reservations, and a copy wouldn't.
     let frame = body.to_bytes();
     if frame.len() < grpc::PREFIX_BYTES {
         return Err(Status::internal("there is no answer"));
@@ -180,8 +180,8 @@ pub(crate) async fn transcode_call(
     Ok(ctx.limiter.empty_reservation().attach_to_response(response))
 }
 
-/// Transcodes one message into a response. The message, and thus its memory reservation, is kept
-/// until all of the JSON text is written.
+/// Transcodes one protobuf message into a JSON response. `message` holds a memory reservation, so
+/// it is kept until all of the JSON text is written.
 fn unary_response(descriptor: MessageDescriptor, message: Bytes) -> Result<Response<Body>, Status> {
     if message.len() <= PART_BYTES.get() {
         let mut text = Vec::new();

@@ -1,11 +1,17 @@
 //! Checks the `Origin` and `Host` headers, to protect against cross-site requests and DNS rebinding
 //! from a browser.
 //!
-//! A browser lets any web page send a POST request to any address, but names the page's site in
-//! `Origin`. The page can also read the response if its site's name resolves to this host (DNS
-//! rebinding), but then that name appears in `Host`. With TLS, the browser itself detects the wrong
-//! name. Connections from other hosts may use any name in `Host`, because load balancers and
-//! services have their own names.
+//! There are two attacks:
+//!
+//! - A browser lets any web page send a POST request to any address. It names the page's site in
+//!   `Origin`, so the gateway rejects requests from other sites, unless `--cors` allows them.
+//! - In DNS rebinding, the attacker makes the site's name resolve to this host, which also lets the
+//!   page read the response. That name then appears in `Host`, so the gateway rejects names that
+//!   aren't its own.
+//!
+//! The check against DNS rebinding applies only to loopback connections without TLS. With TLS, the
+//! browser itself detects the wrong name. Connections from other hosts may use any name, because
+//! load balancers and services have their own names.
 
 use hyper::header::{self, HOST, HeaderMap, HeaderValue, ORIGIN};
 use hyper::{Request, StatusCode};
@@ -58,8 +64,8 @@ pub(crate) fn refusal<B>(
     let authority = request.uri().authority().map(|authority| authority.as_str());
     let authority = authority.or_else(|| header(HOST)).unwrap_or("localhost");
     let name = host(authority).trim_end_matches('.');
-    // `AuthorityFilter` overwrites an invalid authority with `BLANK`. That can't be a web site's
-    // name, so it is accepted.
+    // `AuthorityFilter` overwrites each byte of an invalid HTTP/2 authority with `BLANK`. The
+    // result can't be a web site's name, so it is accepted.
     let is_own = host_check::is_allowed(authority, names.iter().map(String::as_str))
         || name.bytes().all(|byte| byte == BLANK);
     if is_local && !is_own {

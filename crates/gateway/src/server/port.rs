@@ -33,7 +33,8 @@ pub(crate) enum Socket {
 }
 
 impl Port {
-    /// Listens at an address in one of the forms of [`ListenConfig`](crate::ListenConfig).
+    /// Listens at the address in `plan`. [`ListenConfig`](crate::ListenConfig) describes the forms
+    /// of an address.
     pub(crate) async fn bind(plan: &PortPlan) -> io::Result<Port> {
         let address = &plan.config.address;
         if let Some(path) = socket_path(address) {

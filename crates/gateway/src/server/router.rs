@@ -30,8 +30,8 @@ const LASTING_CALL_BYTES: usize = 8 << 10;
 
 type ResponseFuture<'a> = BoxFuture<'a, Result<Response<Body>, Status>>;
 
-/// A request extension that marks a watch stream whose token is invalid. The stream is accepted,
-/// but each of its watches is cancelled.
+/// A request extension that marks a watch stream whose token is invalid. As in etcd, the gateway
+/// accepts the stream, but cancels each watch that the client creates on it.
 #[derive(Clone, Copy)]
 pub(super) struct RefusedToken;
 
@@ -48,9 +48,9 @@ pub(crate) async fn dispatch(
     })
 }
 
-/// Whether the client compares error messages literally, so that no explanation may be appended.
-/// That is the case for watch and keep-alive streams with the "require leader" option. etcd's Go
-/// client treats any message other than etcd's as a broken connection, and silently retries.
+/// Whether the client compares error messages literally, so that the gateway must not append an
+/// explanation to them. etcd's Go client does so on watch and keep-alive streams with the "require
+/// leader" option. It treats an unknown message as a broken connection, and silently retries.
 pub(super) fn compares_errors<B>(request: &Request<B>) -> bool {
     is_one_of(request.uri(), &["/Watch", "/LeaseKeepAlive"]) && requires_leader(request.headers())
 }
@@ -67,8 +67,8 @@ async fn respond(
     let reservation =
         ctx.limiter.reserve(if is_lasting { lasting_call_bytes(&request) } else { SMALL_MESSAGE_BYTES })?;
 
-    // A long-lived RPC may respond long after its token has become invalid, so it keeps the login
-    // in order to check it again.
+    // A long-lived RPC may respond long after its token has become invalid. So keep its `Login`,
+    // with which the token can be checked again.
     let login = if is_lasting { request.extensions().get::<Login>().cloned() } else { None };
     let is_refused = is_lasting && request.extensions().get::<RefusedToken>().is_some();
     let reader = RequestReader::new(&ctx.limiter, Some(Arc::clone(ctx)), request, max_bytes);
@@ -105,8 +105,8 @@ fn is_one_of(uri: &Uri, calls: &[&str]) -> bool {
 struct Guards {
     /// Whether the stream fails when the cluster has no leader.
     needs_leader: bool,
-    /// The login whose token must still be valid. During an outage, this check waits, unless
-    /// `needs_leader` is set.
+    /// The login whose token must still be valid. If an outage prevents the check, the stream waits
+    /// for the outage to end, or fails if `needs_leader` is set.
     login: Option<Login>,
 }
 
@@ -127,8 +127,9 @@ fn streaming_response<A: Framed>(
                 batches.try_next().await.map_err(EtcdError::Other)
             }
         };
-        // An idle stream ends too. If it ended in place of its next message, a client that watches
-        // again would miss that event.
+        // End the stream when its token becomes invalid, even if the stream is idle. Otherwise the
+        // error would arrive in place of the next event, and a client that then starts a new watch
+        // would miss that event.
         let revoked = async {
             match login {
                 Some(login) => login.revoked().await,

@@ -1,5 +1,5 @@
-//! The per-port settings that come from etcd's flags. They are separate from [`ListenConfig`],
-//! which is a released type that can't get new fields.
+//! The per-port settings that come from etcd's flags. They aren't part of [`ListenConfig`], because
+//! adding fields to that public type would break its users.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::server::ListenConfig;
 /// and the client has the same time again to answer.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// In which requests the common name (the subject) of a client's certificate identifies the user.
+/// Selects the requests in which a client's certificate identifies the user. The user name is the
+/// common name in the certificate's subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SubjectCounts {
     Always,

@@ -1,9 +1,10 @@
-//! Closes the connection of a client that has stopped reading a large response, once other requests
-//! are waiting for memory from the response budget (rule A8: no user can take all memory). As long
-//! as no request is waiting, a client may pause for any length of time.
+//! Disconnects a client that has stopped reading a large response, if other requests need the
+//! memory (rule A8: no user can take all memory). Large responses take their memory from the
+//! response budget, which all clients share. As long as no request is waiting for that budget, a
+//! client may pause for any length of time.
 //!
-//! A connection drops each buffer after writing it. The response is therefore passed to the
-//! connection in slices, and each dropped slice counts as progress.
+//! To see whether the client is reading, the response is passed to the connection in slices. The
+//! connection drops each slice after writing it, and each drop counts as progress.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -28,13 +29,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Frames below this size aren't monitored.
 const MIN_FRAME_BYTES: usize = 4 << 10;
 
-/// Keeps the kernel from queueing megabytes for a client, which would make a slow reader look
-/// stalled. This doesn't limit the bytes in flight.
+/// Limits the unsent bytes that the kernel queues for a client. With megabytes in that queue, the
+/// gateway would see no progress for a long time, and a slow reader would look stalled. The option
+/// doesn't limit the bytes in flight.
 #[cfg(target_os = "linux")]
 pub(super) fn limit_unsent_bytes(socket: &std::net::TcpStream) {
     const MAX_UNSENT_BYTES: u32 = 256 << 10;
 
-    // The connection also works on a kernel that lacks this option.
+    // Ignore an error, because the connection also works on a kernel that lacks this option.
     let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
 }
 
@@ -50,8 +52,9 @@ struct Supervised {
     may_slice: bool,
     /// The part of the current frame that hasn't been passed to the connection yet.
     rest: Bytes,
-    /// The client's progress. It is alive only while the connection holds an unwritten slice, so a
-    /// response that is waiting for its own data doesn't count as stalled.
+    /// The client's progress. Only the unwritten slices hold strong references to it, so it exists
+    /// only while the response is waiting for the client. A response that is waiting for data from
+    /// the cluster thus doesn't count as stalled.
     unwritten: Weak<ReadProgress>,
     limiter: Arc<CallerLimiter>,
     origin: Origin,
@@ -68,8 +71,8 @@ impl Drop for SliceGuard {
 }
 
 impl Supervised {
-    /// Returns the guard for the next slice. Starts a monitoring task if no other slice is
-    /// unwritten.
+    /// Returns the guard for the next slice. If all earlier slices have been written, also starts a
+    /// task that checks for a stall.
     fn slice_guard(&mut self) -> SliceGuard {
         if let Some(progress) = self.unwritten.upgrade() {
             return SliceGuard(progress);

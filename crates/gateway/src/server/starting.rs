@@ -1,6 +1,6 @@
-//! Answers health checks while a member in etcd mode is still starting, because it is waiting for
-//! the other members or loading data. A restart wouldn't help such a member, so it reports itself
-//! as alive, but as neither ready nor healthy.
+//! Answers health checks while a member in etcd mode is still starting. Starting can take long,
+//! because the member may wait for the other members or load data. A restart wouldn't help, so the
+//! member reports itself as alive, but as neither ready nor healthy.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -34,8 +34,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct StartingProbes(JoinSet<()>);
 
 impl StartingProbes {
-    /// Starts answering health checks on another port. `why` is the reason that failing checks
-    /// report.
+    /// Starts answering health checks on the port in `plan`, in addition to any earlier ports.
+    /// Failing checks report `why` as their reason.
     pub(crate) async fn listen(&mut self, plan: PortPlan, why: &'static str) -> io::Result<()> {
         let mut port = Port::bind(&plan).await?;
         let config = Arc::new(plan.config);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use synod_link::host;
 use tokio::time::timeout;
 
-/// How long the response is delayed while the rest of its request is drained.
+/// The longest time for which a response is held back while the rest of its request is drained.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 /// Maximum time for which a request is drained.
 const LINGER: Duration = Duration::from_secs(30);

@@ -1,5 +1,5 @@
 //! Buffers a connection's responses, and writes all that are ready with one system call. Without
-//! this buffer, h2 would make a system call for each response of more than 256 bytes.
+//! this buffer, the h2 crate would make a system call for each response of more than 256 bytes.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -27,8 +27,8 @@ struct Batch {
     written: usize,
 }
 
-/// Runs `serve`, and sends the bytes that it has buffered to `socket` whenever it yields. The last
-/// bytes are sent even if `serve` fails, because they may explain the error to the client.
+/// Runs `serve` with a new buffer. Whenever `serve` yields, sends the buffered bytes to `socket`.
+/// The last bytes are sent even if `serve` fails, because they may explain the error to the client.
 pub(super) async fn write_batched<F: Future>(
     mut socket: impl AsyncWrite + Unpin,
     serve: impl FnOnce(WriteBuffer) -> F,

@@ -19,9 +19,10 @@ const METADATA: [(&str, &str); 3] = [
 
 /// Renames the metadata headers of a JSON request to their gRPC names.
 pub(crate) fn rename(headers: &mut HeaderMap) {
-    // etcd ignores a plain `Token` header in JSON, so it must not hide the token in
-    // `Authorization`. The exception is a `Token` that looks like Synod's: programs written for
-    // Synod may send their token there, and use `Authorization` for a proxy.
+    // If a request has both `Token` and `Authorization`, the gateway would use `Token`, but etcd
+    // ignores that header in JSON. So remove it, unless its value looks like a Synod token.
+    // Programs written for Synod may send their token in `Token`, and use `Authorization` for a
+    // proxy.
     let has_other =
         headers.contains_key(AUTHORIZATION) || headers.contains_key("grpc-metadata-authorization");
     if has_other && !headers.get("token").is_some_and(looks_like_token) {

@@ -1,7 +1,8 @@
 //! Transcodes a JSON request into protobuf, field by field.
 //!
 //! The request is checked against the tenant's limits while it arrives (rule A8: no user can take
-//! all memory). No JSON tree is built, because a tree would take many times the request's size.
+//! all memory). It isn't parsed into a JSON tree, because a tree would take many times the
+//! request's size.
 
 use std::fmt;
 
@@ -67,7 +68,7 @@ pub(super) async fn read(
     ctx.limiter.take_turn(json.len()).await;
     if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip") {
         (json, reservation) = decompress(&json, MAX_BYTES, &ctx.limiter, Some(ctx)).await?;
-        // The transcoded messages are a second copy.
+        // Reserve the same size again, for the transcoded messages.
         reservation.grow(json.len())?;
     }
 

@@ -11,8 +11,8 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Se
 use synod_protocol::metamorphic::Cap;
 use tonic::Status;
 
-/// The size at which a part of the JSON text is complete. Messages up to this size are decoded
-/// whole.
+/// The approximate size of one part of the JSON text. It is also the largest size of a message that
+/// is decoded whole.
 pub(super) const PART_BYTES: Cap<usize> = Cap::size(16 << 10, 20..=200);
 
 /// Appends a message as JSON.
@@ -27,8 +27,8 @@ pub(super) fn append_json(
     parts.fill(text, usize::MAX)
 }
 
-/// An iterator over the parts of one message's JSON text. It relies on prost encoding all entries
-/// of a repeated field next to each other.
+/// An iterator over the parts of one message's JSON text. All entries of a repeated field must be
+/// adjacent in the encoded message, which is how prost encodes them.
 pub(super) struct JsonParts {
     /// The JSON objects that have been opened but not closed, with the innermost last.
     open: Vec<Object>,
@@ -47,8 +47,8 @@ impl JsonParts {
         JsonParts { open: vec![Object { descriptor, rest: message, last_field: None }] }
     }
 
-    /// Appends a small message whole. A large message is opened instead, and `fill` appends its
-    /// fields.
+    /// Appends a small message whole. A large message is only pushed onto `open`, and `fill`
+    /// appends its fields later.
     fn begin(
         &mut self,
         descriptor: &MessageDescriptor,
@@ -158,8 +158,9 @@ fn append_decoded(descriptor: &MessageDescriptor, message: Bytes, text: &mut Vec
     message.serialize_with_options(&mut serde_json::Serializer::new(text), &options).map_err(internal)
 }
 
-/// Reserves space for the JSON text of a message, because a buffer that had to grow would double in
-/// size. Base64 adds a third to the size, and field names add a little more.
+/// Reserves space for the JSON text of a message in advance, because a buffer that grows on demand
+/// doubles in size. The estimate is 1.4 times the message's size: base64 adds a third, and field
+/// names add a little more.
 fn reserve_for(message: &[u8], text: &mut Vec<u8>) {
     if text.capacity() - text.len() < message.len() / 3 * 4 {
         text.reserve(message.len() / 5 * 7 + 256);
