@@ -1,16 +1,24 @@
-//! Admission control: the one gate through which gets, range queries, watches, history fetches and
-//! attachments reach the replicated state.
+//! Admission control: the checks that a client's request must pass before the learner answers it
+//! from the replicated state. They cover gets, range queries, watches, history fetches, and
+//! requests to attach to a session.
 //!
-//! [`Admission::admit`] makes these checks, in this order, as far as they apply to the [`Request`]:
+//! [`Admission::admit`] makes those of the following checks that apply to the [`Request`], in this
+//! order:
 //!
 //! 1. **Divergence** (S7: all learners have the same state). A state that may be wrong is not
 //!    revealed to any client.
 //! 2. **Loading**. A state that is only partly restored is not revealed either. Reads are refused
-//!    with that reason. Watches and archivers have no deadline, so they wait.
+//!    with that reason. Watches and archivers (clients that copy the history to an archive) have no
+//!    deadline, so they are asked to retry instead.
 //! 3. **Permissions** (A7: users see only the keys that their roles allow). They are checked in the
-//!    state from which the reply is built.
-//! 4. **Backpressure** on the memory for replies (I14: memory is bounded). This check comes last,
-//!    so that a client isn't asked to retry a request that will be denied.
+//!    same state from which the reply is built.
+//! 4. **Backpressure** (I14: memory is bounded). A client whose replies take too much memory is
+//!    asked to retry. This check comes last, so that a client isn't asked to retry a request that
+//!    will be denied.
+//!
+//! Replies have two memory limits. The *reply memory* limits what one user or connection gets in
+//! one step of the event loop (one batch of events). The *reply budget* limits the total of the
+//! unsent replies to clients in this same process, such as a server's gateway.
 //!
 //! Before these checks, **fair scheduling** (A8: no user can take all resources) decides when a
 //! request is served: see [`Admission::take_turn`]. The work that an admitted request causes is
@@ -46,21 +54,22 @@ const RETRY_MS: u64 = 2;
 /// The operation for which a client needs admission.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Request<'a> {
-    /// Attaching to a session. The reply says whether the client owns the session: see
-    /// [`Admission::may_attach`].
+    /// Attaching to a session, in order to receive its replies. Whether the client owns the session
+    /// is checked separately, by [`Admission::may_attach`].
     Attach,
     /// Answering a group of gets.
     Gets,
-    /// Answering the get of this key, in a group that was admitted.
+    /// Answering the get of this key. The get is part of a group that was admitted as `Gets`.
     Get(&'a [u8]),
     /// Answering a range query.
     RangeQuery(&'a RangeQuery),
-    /// Sending the results of the client's own range delete.
+    /// Sending the results of the client's transaction that deleted a large range. They are ready
+    /// only once the deleted keys have been counted.
     RangeDeleteResults,
     /// Starting a watch of these keys.
     Watch(&'a KeyRange),
-    /// Sending events to a waiting watch of these keys. The client's permissions may have changed
-    /// since the watch started.
+    /// Sending events to a waiting watch of these keys. Permissions are checked again, because they
+    /// may have changed since the watch started.
     WatchEvents(&'a KeyRange),
     /// Answering a history fetch.
     HistoryFetch(&'a HistoryRequest),
@@ -86,8 +95,8 @@ pub(crate) enum Rejection {
 }
 
 /// Whether anything about the replicated state may be sent to clients. That is forbidden while the
-/// state may have diverged (S7). Code that sends replies without a request, such as the outcomes of
-/// applied commands, calls this function directly.
+/// state may have diverged (S7). `Admission::admit` includes this check. Code that sends messages
+/// unasked, such as the outcomes of applied commands, must call this function itself.
 #[inline]
 pub(crate) fn may_serve<S: Storage>(state: &State<S>) -> bool {
     !state.suspects_divergence
@@ -125,7 +134,8 @@ impl Admission {
         self.budget.fits(client, |client| self.scheduler.caller_of(client))
     }
 
-    /// Charges the value of a get to the reply budget, if it fits. Small values are exempt.
+    /// Charges the value that a get returns to the reply budget, or throttles the client if its
+    /// share is used up. Small values are neither charged nor throttled.
     #[inline]
     pub(crate) fn admit_value(&mut self, client: ClientId, bytes: u64) -> Result<(), Rejection> {
         if bytes <= SMALL_READ_BYTES {
@@ -158,8 +168,9 @@ impl Admission {
         if request.needs_reply_memory() && !self.scheduler.has_reply_memory(client) {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
-        // Watch events count towards the reply budget, but don't wait for it. During such a wait, a
-        // compaction could discard the events and so cancel a watcher that has kept up.
+        // Watch events are charged to the reply budget, but never throttled by it. While a
+        // throttled watcher waited, a compaction could discard its events. That would cancel the
+        // watch, although the watcher had kept up.
         if matches!(request, Request::RangeQuery(_)) && !self.fits_budget(client) {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
@@ -185,7 +196,8 @@ impl Admission {
             Request::HistoryFetch(HistoryRequest::Key { key, .. }) => {
                 identities.check(client, [Permission::Key(key, Access::Read)], machine)
             }
-            // History pages contain password hashes, which not even the user root may read.
+            // History pages contain password hashes, which not even the user root may read. So
+            // every client that acts for a user is denied.
             Request::HistoryFetch(HistoryRequest::Page { .. } | HistoryRequest::Hold { .. }) => {
                 if identities.is_restricted(client) { Err(Refusal::Denied) } else { Ok(()) }
             }
@@ -193,8 +205,9 @@ impl Admission {
         }
     }
 
-    /// Whether the session is open and the client may receive its replies. The replies reveal what
-    /// the session's transactions have read, so they need authorization (A7).
+    /// Whether the session is open and the client may receive its replies. A client that acts for a
+    /// user may attach only to that user's sessions, because the replies reveal the keys that the
+    /// session's transactions have read (A7).
     pub(crate) fn may_attach<S: Storage>(
         &self,
         client: ClientId,
@@ -204,7 +217,8 @@ impl Admission {
         self.identities.may_attach(client, session, &state.machine)
     }
 
-    /// Whether the client is limited to the permissions of a user for which it acts.
+    /// Whether the client has declared that it acts for a user, and so has only that user's
+    /// permissions.
     pub(crate) fn is_restricted(&self, client: ClientId) -> bool {
         self.identities.is_restricted(client)
     }
@@ -232,8 +246,8 @@ impl Admission {
         self.scheduler.caller_of(client) == CallerId::Several
     }
 
-    /// Whether a request of this client may be served in this event-loop step. If so, `bytes` are
-    /// charged for the request. If not, the request must be [deferred](Admission::defer).
+    /// Whether a request of this client may be served in this event-loop step. If so, the client's
+    /// tenant is charged `bytes` of work. If not, the request must be [deferred](Admission::defer).
     #[inline]
     pub(crate) fn take_turn(&mut self, client: ClientId, bytes: u64) -> bool {
         !self.scheduler.is_active() || self.scheduler.take_turn(client, bytes)
@@ -254,12 +268,13 @@ impl Admission {
         self.scheduler.next_job()
     }
 
-    /// Reports to clients which of their range queries are deferred.
+    /// Reports to clients which of their range queries are deferred, so that they don't mistake
+    /// this busy learner for a dead one.
     pub(crate) fn on_queued_timer(&mut self, effects: &mut Out) {
         self.scheduler.on_queued_timer(effects);
     }
 
-    /// The account against which this client's memory counts.
+    /// The user or connection to which this client's memory is charged.
     pub(crate) fn memory_owner(&self, client: ClientId) -> MemoryOwner {
         self.scheduler.memory_owner(client)
     }
@@ -293,16 +308,18 @@ impl Admission {
         self.scheduler.charge_history_scan(client, revisions, state.config.tuning.chunk_bytes);
     }
 
-    /// Charges only the memory of a reply of `bytes`, until the end of the batch.
+    /// Charges a reply of `bytes` as memory, but not as work.
     pub(crate) fn reserve_reply_memory(&mut self, client: ClientId, bytes: u64) {
         self.scheduler.reserve_reply_memory(client, bytes);
         self.budget.charge(client, bytes);
     }
 
-    /// Maximum bytes of the read results of this client's next transaction.
+    /// The size limit, in bytes, of the read results that this client gets for its next
+    /// transaction. Larger results are omitted.
     pub(crate) fn max_txn_result_bytes(&self, client: ClientId) -> u64 {
-        // A gateway reads omitted results from the history. That is slow, and fails after a
-        // compaction, so small results are sent even if the reply budget is used up.
+        // Small results are sent even if the reply budget is used up. If they were omitted, a
+        // gateway would have to read them from the history, which is slow and fails after a
+        // compaction.
         let max_bytes = self.scheduler.max_txn_result_bytes(client);
         if self.fits_budget(client) { max_bytes } else { max_bytes.min(self.budget.modest_bytes()) }
     }
@@ -363,16 +380,15 @@ impl Admission {
 }
 
 impl Request<'_> {
-    /// Whether the request needs the divergence check, because it reveals something about the
-    /// replicated state. A single get is covered by the check of its group.
+    /// Whether the request reveals something about the replicated state, and so needs the
+    /// divergence check. A single `Get` skips the check, because its group has passed it as `Gets`.
     #[inline(always)]
     fn reveals_state(self) -> bool {
         !matches!(self, Request::ReplySpace | Request::Get(_))
     }
 
-    /// Whether the request needs the loading check, because it reveals keys, leases or users. Watch
-    /// events need no check: they come from changes, and there are none while the cluster is
-    /// loading.
+    /// Whether the request reveals keys, leases or users, and so needs the loading check. Watch
+    /// events skip the check, because a loading cluster produces no events.
     #[inline(always)]
     fn reveals_keys(self) -> bool {
         match self {
@@ -394,8 +410,9 @@ impl Request<'_> {
         }
     }
 
-    /// Whether a reply of any size may be built next. For gets and watch events, the memory is
-    /// checked separately with [`Request::ReplySpace`], a few replies at a time.
+    /// Whether the request needs the reply memory check. Gets and watch events skip it here,
+    /// because their handlers make that check with [`Request::ReplySpace`] while they build the
+    /// replies.
     #[inline(always)]
     fn needs_reply_memory(self) -> bool {
         !matches!(self, Request::Attach | Request::Gets | Request::Get(_) | Request::WatchEvents(_))
@@ -403,7 +420,7 @@ impl Request<'_> {
 }
 
 impl Rejection {
-    /// Milliseconds after which a client that wasn't denied should retry.
+    /// Milliseconds after which the client should retry. This is meaningless for `Denied`.
     pub(crate) fn retry_ms<S: Storage>(self, state: &State<S>) -> u64 {
         match self {
             Rejection::Throttled { retry_ms } => retry_ms,

@@ -1,12 +1,14 @@
-//! The apply loop, which passes chosen values from the log to the state machine. The log hands them
-//! out in slot order, each once (S7; see `replication/log/in_order.rs`).
+//! The apply loop, which passes chosen values from the learner's log to the state machine. The log
+//! hands them out in slot order, each once, so that all learners reach the same state (safety rule
+//! S7; see `replication/log/in_order.rs`).
 //!
 //! The applied slot advances in only two ways: [`ApplyLoop::apply`] applies one slot, and
-//! [`ApplyLoop::install`] replaces the whole state with another learner's snapshot. Each then
-//! notifies the subsystems that follow the applied slot, through `on_applied` or `on_installed`.
+//! [`ApplyLoop::install`] replaces the whole state with another learner's snapshot. Both then
+//! notify the subsystems that depend on the applied slot, through `on_applied` or `on_installed`.
 //!
 //! The loop stops at a missing slot, while a corrupt store is being replaced, or for one of the
-//! reasons in [`Stall`]. Chosen slots then wait in the log, which puts backpressure on writers.
+//! reasons in [`Stall`]. Chosen slots then wait in the log. Clients get no replies for those slots,
+//! which slows writers down.
 
 mod observer;
 mod stall;
@@ -32,7 +34,7 @@ use crate::watch::Watches;
 use observer::SlotObserver;
 pub use stall::Stall;
 
-/// Borrows the replicated state, and every subsystem that follows the applied slot.
+/// Borrows the replicated state, and every subsystem that depends on the applied slot.
 pub(crate) struct ApplyLoop<'a, S: Storage> {
     pub(crate) state: &'a mut State<S>,
     pub(crate) replication: &'a mut Replication,
@@ -50,8 +52,8 @@ pub(crate) struct ApplyLoop<'a, S: Storage> {
 }
 
 impl<S: Storage> ApplyLoop<'_, S> {
-    /// Adds the chosen values of consecutive slots, starting at `first`, and applies as many slots
-    /// as possible.
+    /// Adds the chosen values of consecutive slots to the log, starting at slot `first`. Applies as
+    /// many slots as possible.
     pub(crate) fn learn(
         &mut self,
         from: NodeId,
@@ -62,14 +64,19 @@ impl<S: Storage> ApplyLoop<'_, S> {
         if first < Slot::FIRST && !values.is_empty() {
             return Err(ProtocolViolation::new(from, "slots count from 1"));
         }
+
         let (mut values, mut prefetched) = (values.into_iter(), 0);
 
         for offset in 0.. {
             let slot = first.plus(offset);
+
+            // If the storage reads from disk, prefetch the keys of the slots that are about to be
+            // applied.
             if S::IS_SLOW && offset >= prefetched && values.len() > 1 && slot == self.replication.log().next()
             {
                 prefetched = offset + self.state.machine.prefetch(values.as_slice());
             }
+
             let Some(value) = values.next() else { break };
             self.replication.learn(from, slot, value)?;
             self.run(effects);
@@ -91,32 +98,35 @@ impl<S: Storage> ApplyLoop<'_, S> {
             }
             self.apply(slot, &value, effects);
         }
+
         if self.replication.log().next() > before {
             self.replication.on_progress();
             self.snapshot_receiver.on_progress(self.state.machine.applied());
         }
     }
 
-    /// Returns whether the next slot may be applied. Also reports a full storage, and fetches
-    /// missing lease owners.
+    /// Returns whether the next slot may be applied. Also reacts to two of the stalls: it logs that
+    /// the storage is full, and it starts to fetch missing lease owners.
     #[inline]
     fn may_apply(&mut self, effects: &mut Out) -> bool {
         let stall = Stall::find(self.state, self.replication, self.tombstones, self.history);
-        // These stalls don't show whether the storage is full.
+        // `Stall::find` returns these three stalls before it checks whether the storage is full. So
+        // they say nothing about that, and the flag keeps its value.
         if !matches!(
             stall,
             Some(Stall::TombstoneCollection | Stall::StorageScarce | Stall::UnsupportedClusterVersion)
         ) {
             self.checkpoints.set_storage_full(stall == Some(Stall::StorageFull), &self.state.machine);
         }
+
         if stall == Some(Stall::MissingLeaseOwners) {
             self.fetch_lease_owners(effects);
         }
         stall.is_none() && !self.snapshot_receiver.is_repairing()
     }
 
-    /// Requests a snapshot from another learner, which is the only source of the lease owners that
-    /// this state lacks.
+    /// Requests a snapshot from another learner. The state was saved by an old release that didn't
+    /// record which user owns each lease, and only a peer's snapshot can supply those owners.
     #[cold]
     fn fetch_lease_owners(&mut self, effects: &mut Out) {
         if !self.snapshot_receiver.needs_snapshot() {
@@ -135,6 +145,7 @@ impl<S: Storage> ApplyLoop<'_, S> {
         if version > ClusterVersion::V1 {
             self.state.version = self.state.version.max(Some(version));
         }
+
         if version > ClusterVersion::NEWEST {
             effects.halt(format!(
                 "S7: slot {slot} has cluster version {version}, which this release doesn't support: nothing was lost; start \
@@ -142,6 +153,7 @@ impl<S: Storage> ApplyLoop<'_, S> {
             ));
             return false;
         }
+
         if version >= ClusterVersion::V3 {
             self.checkpoints.on_upgrade(slot, self.state.machine.revision());
         }
@@ -174,23 +186,26 @@ impl<S: Storage> ApplyLoop<'_, S> {
             self.sessions.send_receipts(receipts, state, effects);
         }
         self.sessions.on_applied(slot, applied, self.admission, self.outbox, state, effects);
-        // Watches read the slot's changes from the history, so the history comes first.
+        // The history must be updated first, because watches read the slot's changes from it.
         self.history.on_applied();
         self.watches.on_applied(previous_revision, self.history, self.admission, state, effects);
     }
 
-    /// Replaces the replicated state with another learner's snapshot, in one step. A snapshot that
-    /// isn't newer than the state is dropped, because the applied slot never decreases. Waiting
-    /// reads are answered from the new state at the end of the batch.
+    /// Replaces the replicated state with another learner's snapshot, in one step. An outdated
+    /// snapshot is dropped, because the applied slot must never decrease. Waiting reads are
+    /// answered from the new state at the end of the current batch of events.
     pub(crate) fn install(&mut self, machine: StateMachine<S>, effects: &mut Out) {
         let (before, slot) = (self.state.machine.applied(), machine.applied());
         self.replication.on_progress();
-        // If no slot was chosen during a repair, the snapshot has the same slot as the corrupt
-        // state.
+
+        // A snapshot must normally be newer than the state. The exception is a repair, which
+        // replaces a corrupt store: if the cluster was idle meanwhile, the snapshot has the same
+        // slot.
         let is_idle_repair = self.snapshot_receiver.is_repairing() && slot == before;
         self.snapshot_receiver.finish(self.replication.log().known());
         if slot <= before && !is_idle_repair {
-            // Slots from the log have overtaken the snapshot.
+            // The learner has applied the snapshot's slot from the log while the snapshot was in
+            // transit.
             return warn!(%slot, applied = %before, "drops a snapshot that is older than its own state");
         }
 
@@ -218,13 +233,14 @@ impl<S: Storage> ApplyLoop<'_, S> {
     /// Checks that the log, the subsystems and the state machine agree on the applied slot.
     pub(crate) fn assert_invariants(&self) {
         let (applied, next) = (self.state.machine.applied(), self.replication.log().next());
-        // A slot of an unsupported version is taken from the log but not applied, and the process
-        // then stops.
+        // A slot of an unsupported cluster version is taken from the log, but not applied. The log
+        // is then one slot ahead until the process has stopped.
         let is_halting = self.state.version > Some(ClusterVersion::NEWEST);
         assert!(
             next == applied.next() || is_halting,
             "S7: slot {applied} is applied, but the log is at {next}"
         );
+
         let (synced, hashed) = (self.checkpoints.synced(), self.divergence.last_slot());
         assert!(synced <= applied, "S11: slot {synced} is synced, of {applied} applied");
         assert!(hashed == applied, "S7: the hash chains end at slot {hashed}, but {applied} is applied");

@@ -1,14 +1,16 @@
 //! Schedules checkpoints: decides when a checkpoint is due and how quickly it is written, and
 //! handles its completion or a full disk.
 //!
-//! After each batch, the daemon (or the simulator) requests the next checkpoint. It writes the
-//! checkpoint while the learner keeps running, and reports the result. This is the learner's half
-//! of log truncation (S8, S11): a slot is reported as synced, so that acceptors may discard it,
-//! only once a checkpoint that contains the slot is durable.
+//! After each batch of events, the daemon (or the simulator) asks whether a checkpoint is due. If
+//! so, it writes the checkpoint while the learner keeps running, and then reports the result.
 //!
-//! A *timed* checkpoint is a periodic one. It saves the changes of a quiet cluster, in case the
-//! acceptors' disks are lost. It isn't reported to the leader, so it doesn't make the acceptors
-//! truncate their log, which is needed if the learners' disks are lost instead.
+//! Checkpoints drive log truncation. Once a checkpoint is durable, the learner *releases* its
+//! slots: it reports them to the leader as synced, so that acceptors may discard them. Releasing a
+//! slot earlier could lose acknowledged writes (safety rules S8 and S11).
+//!
+//! A *timed* checkpoint is a periodic one. It saves the changes of a quiet cluster, so that they
+//! survive the loss of the acceptors' disks. It releases no slots. So the acceptors keep their log,
+//! and the changes also survive the loss of the learners' disks.
 
 use synod_protocol::message::Chosen;
 use synod_protocol::role::{Delay, NamedTimer};
@@ -23,9 +25,9 @@ use crate::timer::{Out, Timer};
 
 /// The timer of timed checkpoints.
 pub(crate) const TIMED_CHECKPOINT: NamedTimer = NamedTimer::new("timed checkpoint");
-/// Every checkpoint contains all leases, leased keys and sessions, even unchanged ones. To bound
-/// the cost per second, a timed checkpoint waits one more interval for each multiple of this many
-/// items. For example, with 50,000 items it is due after three intervals.
+/// Timed checkpoints are postponed by one interval for every this many leases, leased keys and
+/// sessions. For example, with 50,000 such items a checkpoint is due after three intervals. The
+/// reason is that every checkpoint rewrites all these items, even unchanged ones.
 const ITEMS_PER_INTERVAL: u64 = 20_000;
 /// The factor by which the rate limit rises for an urgent checkpoint.
 const URGENT_RATE_FACTOR: u64 = 64;
@@ -37,8 +39,8 @@ pub struct Checkpoint<T> {
     pub image: StateSnapshot<T>,
     /// The cluster whose log produced the state.
     pub cluster: ClusterId,
-    /// Whether the checkpoint can't build on the previous one, as when a peer's snapshot was
-    /// installed since then.
+    /// Whether the checkpoint must be written in full, because it can't build on the previous one.
+    /// For example, a peer's snapshot may have replaced the state since then.
     pub is_other: bool,
 }
 
@@ -59,19 +61,19 @@ enum Stage {
 pub(crate) struct Checkpoints {
     /// Every slot up to here is applied and synced.
     synced: Slot,
-    /// The synced slot that is reported to the leader, so acceptors may discard the slots up to
-    /// here. A timed checkpoint doesn't raise it by itself.
+    /// The slot that is reported to the leader as synced. Acceptors may discard the slots up to
+    /// here. It is below `synced` if the last checkpoint was a timed one.
     released: Slot,
     /// Milliseconds between two timed checkpoints, or `None` if they are disabled.
     interval_ms: Option<u64>,
-    /// The number of intervals since the last checkpoint that ended with applied but unsaved slots.
+    /// How many intervals have ended with unsaved slots since the last checkpoint began.
     unsaved_intervals: u64,
     /// Whether a timed checkpoint is due.
     is_time_due: bool,
     /// Whether the checkpoint that began last is timed.
     is_timed: bool,
-    /// Bytes that the slots since the last checkpoint may take in acceptors' journals. Timed
-    /// checkpoints don't reset this count.
+    /// The space, in bytes, that the slots since the last checkpoint may take in an acceptor's
+    /// journal. Timed checkpoints don't reset this count, because they free none of that space.
     since_bytes: u64,
     /// Bytes of new slots for which the acceptors have space, as the leader last reported.
     acceptor_free_bytes: u64,
@@ -79,8 +81,8 @@ pub(crate) struct Checkpoints {
     acceptors_are_full: bool,
     /// Whether the leader has requested a checkpoint that hasn't begun yet.
     is_requested: bool,
-    /// The value of `released` when the leader requested a checkpoint. Cleared once `released` has
-    /// risen above it.
+    /// The value of `released` when the leader requested a checkpoint. The request is fulfilled,
+    /// and this field is cleared, once `released` has risen above that value.
     requested_above: Option<Slot>,
     /// The slot at which the cluster version rose. A checkpoint is due until this slot is synced.
     upgraded_at: Slot,
@@ -129,7 +131,8 @@ impl Checkpoints {
         self.released
     }
 
-    /// Bytes of the slots that were applied since the last checkpoint that wasn't timed.
+    /// The journal space, in bytes, of the slots applied since the last checkpoint. Timed
+    /// checkpoints don't reset it.
     #[cfg(feature = "daemon")]
     pub(crate) fn since_bytes(&self) -> u64 {
         self.since_bytes
@@ -170,8 +173,9 @@ impl Checkpoints {
         self.backoff.is_full()
     }
 
-    /// Whether the disk is full and the storage needs a checkpoint, so that new commands would only
-    /// fill the memory that is left.
+    /// Whether the cluster should stop accepting writes for this learner's sake. That is so if the
+    /// storage needs a checkpoint to free memory, but the disk has no space for one. More writes
+    /// would only fill the remaining memory.
     pub(crate) fn blocks_writes(&self, storage: &impl Storage) -> bool {
         self.is_disk_full() && storage.wants_checkpoint()
     }
@@ -210,16 +214,17 @@ impl Checkpoints {
         self.is_unsaved
     }
 
-    /// Records that the cluster version rises at `slot`, in a state with this revision. That makes
-    /// a checkpoint due, because its new format makes older releases refuse the directory. A new
-    /// cluster has no data to protect, so it skips this checkpoint.
+    /// Records that the cluster version rises at `slot`, which makes a checkpoint due. That
+    /// checkpoint is in the new format, so older releases then refuse to open the directory. A new
+    /// cluster skips the checkpoint, because it has no data to protect. `revision` is the state's
+    /// current revision.
     pub(crate) fn on_upgrade(&mut self, slot: Slot, revision: Revision) {
         if revision > Revision::ZERO || self.synced > Slot::ZERO || self.stage != Stage::Idle {
             self.upgraded_at = slot;
         }
     }
 
-    /// Whether the last checkpoint has the cluster version of the state.
+    /// Whether a durable checkpoint includes the last rise of the cluster version.
     pub(crate) fn has_version(&self) -> bool {
         self.synced >= self.upgraded_at
     }
@@ -236,8 +241,8 @@ impl Checkpoints {
         state: &mut State<S>,
     ) -> Option<Checkpoint<S::Snapshot>> {
         if let Some(corruption) = state.corruption {
-            // A corrupt table must not be merged, and each further checkpoint brings its merge
-            // closer. So only essential checkpoints are written.
+            // Write only essential checkpoints while a file is corrupt. Each checkpoint brings the
+            // disk engine closer to merging its tables, and a corrupt table must not be merged.
             let is_due =
                 self.repairs(corruption) || self.is_disk_full() || state.machine.storage().wants_checkpoint();
             return if is_due { self.begin(state) } else { None };
@@ -246,8 +251,8 @@ impl Checkpoints {
         match self.is_needed(state) {
             true if self.is_unsaved => self.begin(state),
             true if self.released < self.synced && self.synced == state.machine.applied() => {
-                // A timed checkpoint already contains every applied slot, so reporting it is
-                // enough.
+                // A timed checkpoint already contains every applied slot. Release those slots
+                // instead of writing another checkpoint.
                 (self.released, self.since_bytes, self.is_requested) = (self.synced, 0, false);
                 None
             }
@@ -275,7 +280,7 @@ impl Checkpoints {
         (self.is_needed(state) || self.is_time_due) && self.may_begin(state)
     }
 
-    /// Whether log truncation or the storage needs a checkpoint.
+    /// Whether a checkpoint is due for any reason other than the timer.
     #[inline]
     fn is_needed<S: Storage>(&self, state: &State<S>) -> bool {
         let is_urgent = self.is_requested
@@ -286,13 +291,15 @@ impl Checkpoints {
         is_urgent || self.since_bytes >= self.interval_bytes(&state.config.tuning)
     }
 
-    /// Bytes of applied slots after which a checkpoint is due. This never exceeds the acceptors'
-    /// free space, because acceptors may discard only slots that are in a checkpoint (S11).
+    /// Bytes of applied slots after which a checkpoint is due. It is capped at the acceptors' free
+    /// space. Otherwise the acceptors would fill up first, because they may discard only slots that
+    /// are in a checkpoint (S11).
     fn interval_bytes(&self, tuning: &Tuning) -> u64 {
         tuning.checkpoint_bytes.min(self.acceptor_free_bytes)
     }
 
-    /// Whether a checkpoint can begin, and would save a state that no intact checkpoint contains.
+    /// Whether a checkpoint can begin, and has something to do: it would save new slots or an
+    /// installed snapshot, or replace a corrupt file.
     pub(crate) fn may_begin<S: Storage>(&self, state: &State<S>) -> bool {
         let is_repair = self.is_unsaved || state.corruption == Some(Corruption::Rewritable);
         // A state that may have diverged must not overwrite a correct checkpoint.
@@ -314,14 +321,15 @@ impl Checkpoints {
 
     /// The rate limit for the current checkpoint, in bytes per second.
     ///
-    /// Once the next checkpoint is due too, the rate rises with the log applied since the current
-    /// one began: by a quarter of the base rate for each further quarter of `interval_bytes`. For
-    /// example, it has doubled after two intervals. So the log that acceptors must keep grows only
-    /// with the square root of the state's size.
+    /// The rate rises if the checkpoint falls behind the writes. It stays at the base rate until
+    /// `interval_bytes` of new slots have been applied, which makes the next checkpoint due. From
+    /// then on it is proportional to the new slots' bytes, in steps of a quarter: twice the base
+    /// rate at twice `interval_bytes`, and so on. So the log that acceptors must keep during a
+    /// checkpoint grows only with the square root of the state's size.
     ///
-    /// A checkpoint that saves a peer's snapshot or repairs corruption is urgent, because the
-    /// cluster lacks a durable copy until it completes. A checkpoint for which the leader waits is
-    /// urgent too.
+    /// An urgent checkpoint gets a much higher rate. A checkpoint is urgent if the leader waits for
+    /// it. It is also urgent if it saves a peer's snapshot or repairs corruption, because the
+    /// cluster is short of one durable copy until it completes.
     pub(crate) fn bytes_per_s<S: Storage>(&self, state: &State<S>) -> u64 {
         let tuning = &state.config.tuning;
         if self.is_unsaved || state.corruption.is_some() || self.requested_above.is_some() {
@@ -352,7 +360,8 @@ impl Checkpoints {
         debug!(%slot, "checkpoint synced");
         self.stage = Stage::Idle;
 
-        // If a snapshot was installed meanwhile, this checkpoint belongs to the replaced storage.
+        // Skip this if a peer's snapshot was installed meanwhile. The checkpoint then saved the old
+        // storage, and the new one is still unsaved.
         if !self.has_installed {
             machine.checkpoint_done();
             self.is_unsaved = false;
@@ -367,7 +376,8 @@ impl Checkpoints {
         }
     }
 
-    /// Logs when the apply loop stalls because the storage is full (I14), and when it resumes.
+    /// Logs when the apply loop stalls because too many unsaved changes fill the storage's memory,
+    /// and when the loop resumes.
     #[inline]
     pub(crate) fn set_storage_full<S: Storage>(&mut self, is_full: bool, machine: &StateMachine<S>) {
         if is_full && !self.is_storage_full {

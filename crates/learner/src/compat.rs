@@ -1,5 +1,5 @@
-//! Released method names that are kept for compatibility. Each method forwards to its replacement,
-//! and no other code in this crate uses it.
+//! Old method names that are part of the public API, and so are kept for compatibility. Each method
+//! forwards to its replacement. No other code in this crate uses these names.
 
 use std::sync::Arc;
 

@@ -42,8 +42,8 @@ use restart_files::RestartFiles;
 use scrub::StateFiles;
 use upkeep::Upkeep;
 
-/// A memory limit below this causes a warning with the disk engine. The buffers for the largest
-/// messages don't shrink with the limit, so they may exhaust it.
+/// With the disk engine, a memory limit below this size causes a warning. The buffers for the
+/// largest messages have a fixed size, so they alone could exhaust a smaller limit.
 const AMPLE_MEMORY_BYTES: u64 = 256 << 20;
 
 /// A data directory that one of the two storage engines has opened.
@@ -58,15 +58,16 @@ pub fn open(setup: Setup, data_dir: &Path, engine: Engine) -> Result<Service, Fa
     open_engine(setup, data_dir, engine, &quarantined_checkpoints(data_dir))
 }
 
-/// `known` names the checkpoints that were quarantined earlier, and aren't reported again.
+/// Implements `open`. `known` names the corrupt checkpoints that were quarantined before this call.
+/// Only newly quarantined ones are reported.
 fn open_engine(
     setup: Setup,
     data_dir: &Path,
     mut engine: Engine,
     known: &BTreeSet<String>,
 ) -> Result<Service, Failure> {
-    // Each start is a new incarnation, so that a reply to a quorum read of an earlier incarnation
-    // is never counted. Otherwise a read could miss an acknowledged write (S10).
+    // Each start gets a new random incarnation. Otherwise a late reply to a quorum read from before
+    // the restart could be counted, and a read could miss an acknowledged write (safety rule S10).
     let config = Config::new(LearnerId(setup.id), synod_daemon::random_u64(), &setup.cluster);
     let gauge = synod_daemon::memory_gauge(&setup.settings);
     refuse_wrong_state(data_dir).map_err(Failure::data)?;
@@ -77,7 +78,8 @@ fn open_engine(
         .clone()
         .open_data(data_dir, |directory| load(directory, &config, &mut engine, gauge.usage()))?;
 
-    // A recovery or a conversion sets aside a corrupt checkpoint, and those that build on it.
+    // Loading or converting the checkpoints quarantines any corrupt one, together with the
+    // checkpoints that build on it. Find out whether that has just happened.
     let quarantined = quarantined_checkpoints(data_dir);
     let set_aside = quarantined.difference(known).next().cloned();
 
@@ -114,15 +116,17 @@ fn open_engine(
     ))
 }
 
-/// Returns a function that converts the checkpoints to the disk engine's store. It is for a learner
-/// that closed before it could finish the conversion.
+/// Returns a function that converts the memory engine's checkpoints to the disk engine's store. The
+/// function is needed if the learner closes, to move to the disk engine, before its background
+/// conversion has finished.
 fn deferred_conversion(
     setup: Setup,
     data_dir: PathBuf,
     config: Config,
 ) -> impl FnOnce() -> Result<(), Failure> {
     move || {
-        // The memory of the closed learner may still count against the process.
+        // Use only half of the cache, because the process may still hold the memory of the closed
+        // learner.
         let options = lsm::Options::with_cache(config.tuning.engine_cache_bytes / 2);
         let convert = |directory| conversion::prepare_store(directory, config.id, config.limits, options);
         setup.open_data(&data_dir, convert).map(drop)
@@ -162,8 +166,8 @@ fn load(
     Ok(Loaded::Disk(Box::new(lsm::open_stores(directory, config.id, config.limits, options)?)))
 }
 
-/// Creates the learner's service from an opened store of the disk engine.
-/// `set_aside` is a checkpoint that the conversion to that engine found corrupt.
+/// Creates the learner's service from an opened store of the disk engine. `set_aside` names a
+/// corrupt checkpoint, if one was quarantined during the conversion to that engine.
 fn on_disk(
     setup: Setup,
     data_dir: &Path,
@@ -201,8 +205,8 @@ fn on_disk(
     Ok(setup.service(learner, Upkeep::new(checkpoints, files, gauge, None)))
 }
 
-/// Opens the history, divergence and restart files for a learner that hasn't started, and starts
-/// the history and checkpoint threads.
+/// Opens the history and the learner's small state files, and starts the history and checkpoint
+/// threads. Call this before the learner starts.
 fn start_threads<S: Storage>(
     setup: &Setup,
     data_dir: &Path,

@@ -1,22 +1,23 @@
-//! Fair scheduling (A8) and backpressure (I14): limits the share of a learner's time and memory
-//! that each tenant can take. A tenant, or "caller" in the code, is a user or else a network
-//! address.
+//! Limits each tenant's share of a learner's time and memory (A8: no user can take all resources;
+//! I14: memory is bounded). A tenant, or "caller" in the code, is a user or else a network address.
 //!
-//! Each event-loop step is one round of deficit round robin. A *flow* is the requests of one
-//! tenant, or of one connection that several tenants share. A flow's requests are served as they
-//! become ready, until the flow has used its quantum. Its remaining requests wait here for the next
-//! steps, which follow without a pause. The learner reads its sockets between steps, so a request
-//! of a light tenant waits for only one quantum of each busy tenant. A flow's requests keep their
-//! order, as watches require (D18).
+//! Time is shared by deficit round robin. Work is measured in bytes. Each step of the event loop
+//! handles one batch of events, and is one round. A *flow* consists of the requests of one tenant,
+//! or of one connection that several tenants share. A flow's requests are served as they become
+//! ready, until the flow has used its quantum. Its remaining requests wait here for the next steps,
+//! which follow without a pause. The learner reads its sockets between steps, so a request of a
+//! light tenant waits for only one quantum of each busy tenant. A flow's requests keep their order,
+//! which watches rely on (D18: a watcher gets each change once and in order).
 //!
 //! A busy learner must not look dead, or its clients would move their load to another learner. So a
 //! step ends after a bounded amount of query work, even in the middle of a round or with a single
 //! tenant. The learner also reports regularly to clients which of their queries wait here.
 //!
-//! Commands are scheduled by the leader. This learner reports to the leader which tenants have
-//! expensive transactions.
+//! Writes are scheduled by the leader, not here. To support that, this learner reports to the
+//! leader which tenants' transactions are expensive to execute.
 //!
-//! Backpressure limits the reply bytes that one user or client gets in one batch.
+//! Memory is limited per step: one user or connection gets only so many bytes of replies in a step.
+//! This allowance is its *reply memory*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,20 +35,24 @@ use synod_store::Storage;
 use crate::state::State;
 use crate::timer::{Out, Timer};
 
-/// Bytes that a transaction or a get may always read.
+/// The values that a get or a transaction has read are returned regardless of the reply budget and
+/// the limit on transaction results, if they take at most this many bytes.
 pub(super) const SMALL_READ_BYTES: u64 = 4 << 10;
 /// Bytes that a record or an event takes in a reply, in addition to its key and values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
-/// Bytes of work on range queries and watches after which a step serves no more jobs.
+/// A step serves no more jobs once it has done this many bytes of work on range queries and
+/// watches.
 const MAX_STEP_BYTES: u64 = 4 << 20;
-/// The most keys of a page's count that are added to the work of a step. A higher count came from
-/// an index, without a scan.
+/// A page of a range query adds to the work of a step for each key that it has counted, but for at
+/// most this many keys. A higher count came from an index, so those keys weren't scanned.
 const MAX_COUNTED_KEYS: u64 = 10_000;
-/// Milliseconds between two reports of the waiting queries. A client's shortest timeout is 300 ms.
+/// Milliseconds between two reports to clients that their queries are still queued. This is well
+/// below a client's shortest timeout, 300 ms.
 const QUEUED_INTERVAL_MS: u64 = 50;
 pub(crate) const QUEUED_TIMER: NamedTimer = NamedTimer::new("queued queries");
 
-/// The account against which memory counts: all connections of a user share one.
+/// The account to which memory is charged. All connections of a user share one account. Any other
+/// connection has its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum MemoryOwner {
     User(CallerId),
@@ -62,8 +67,8 @@ pub(crate) enum Job {
     /// A stale range query, or a linearizable one whose quorum read is complete.
     Query(RangeQuery),
     Watch(WatchRequest, OldValues),
-    /// The cancellation of the watch with this id. It is queued so that it can't overtake the
-    /// watch.
+    /// The cancellation of the watch with this id. It takes turns too, because it could otherwise
+    /// overtake a watch that is still queued.
     Unwatch(u64),
     HistoryFetch(HistoryRequest),
 }
@@ -86,7 +91,8 @@ impl Job {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Scheduler {
     queue: RoundRobin<Flow, (ClientId, Job)>,
-    /// Whether the job that is being served comes from `queue`, and so is the first of its flow.
+    /// Whether the job that is being served was taken from `queue`. If so, any unfinished part of
+    /// it goes back to the front of its flow.
     is_serving_backlog: bool,
     /// The tenant to which each connection belongs.
     callers: BTreeMap<ClientId, CallerId>,
@@ -94,13 +100,14 @@ pub(super) struct Scheduler {
     connections: BTreeMap<CallerId, u64>,
     /// Whether a user has ever connected, or several tenants were ever connected at once.
     has_tenants: bool,
-    /// Whether work is charged and jobs take turns. True if `has_tenants`, or during an overload.
+    /// Whether work is charged and jobs take turns. True if `has_tenants`. Otherwise true only from
+    /// a step that exceeds `MAX_STEP_BYTES` until `queue` is empty again.
     is_active: bool,
     /// Bytes of work on range queries and watches in this step.
     step_bytes: u64,
     /// The sum of `step_bytes` over the earlier steps since `queue` was last empty.
     busy_bytes: u64,
-    /// Whether this step has ended a round early, which the next step continues.
+    /// Whether this step has stopped in the middle of a round. The next step continues that round.
     is_round_interrupted: bool,
     /// The client and the id of each range query in `queue`.
     queued_queries: BTreeSet<(ClientId, u64)>,
@@ -113,7 +120,8 @@ pub(super) struct Scheduler {
     cheap_txn_bytes: u64,
     /// Bytes of each owner's replies in this batch.
     reply_bytes: BTreeMap<MemoryOwner, u64>,
-    /// The limit of `reply_bytes` for one owner, and of the memory of all waiting jobs.
+    /// The limit on each entry of `reply_bytes`. The same number also limits the total memory of
+    /// the jobs in `queue`.
     max_bytes: u64,
     /// Whether `end_of_batch` has anything to do.
     is_dirty: bool,
@@ -226,9 +234,11 @@ impl Scheduler {
         self.queue.queued_bytes() > 0
     }
 
-    /// The next waiting job of this round. While the queued jobs take too much memory, further
-    /// rounds follow in the same step. The learner reads no sockets during a step, so TCP's flow
-    /// control slows the senders (I14).
+    /// The next waiting job, or `None` if this step should serve no more.
+    ///
+    /// Normally a step serves at most one round. If the queued jobs take too much memory, the step
+    /// continues with further rounds. The learner reads no sockets meanwhile, so TCP's flow control
+    /// slows the senders down (I14).
     pub(super) fn next_job(&mut self) -> Option<(ClientId, Job)> {
         if self.step_bytes > MAX_STEP_BYTES && self.queue.queued_bytes() <= self.max_bytes {
             self.is_round_interrupted = self.has_backlog();
@@ -248,8 +258,9 @@ impl Scheduler {
         next.map(|(_, job)| job)
     }
 
-    /// Reports the queued range queries to their clients. Queries that wait for a quorum read
-    /// aren't reported, so clients still leave a learner that can't reach a quorum.
+    /// Reports the queued range queries to their clients, so that the clients keep waiting. Queries
+    /// that wait for a quorum read aren't reported, because clients should leave a learner that
+    /// can't reach a quorum.
     pub(super) fn on_queued_timer(&mut self, effects: &mut Out) {
         self.is_queued_timer_set = false;
         let queued = Vec::from_iter(self.queued_queries.iter().copied());
@@ -299,8 +310,8 @@ impl Scheduler {
         bytes as u64
     }
 
-    /// Charges a history scan over this many revisions. A single scan is bounded, so the charge is
-    /// at most `max_bytes`.
+    /// Charges a history scan over this many revisions. The charge is capped at `max_bytes`,
+    /// because a single scan stops after a bounded amount of work.
     pub(super) fn charge_history_scan(&mut self, client: ClientId, revisions: u64, max_bytes: u64) {
         let scan_bytes = revisions.saturating_mul(KEY_BYTES).min(max_bytes);
         self.charge_work(client, scan_bytes);
@@ -326,9 +337,12 @@ impl Scheduler {
         *self.reply_bytes.entry(self.memory_owner(client)).or_default() += bytes;
     }
 
-    /// Maximum bytes of a transaction's read results. A chosen transaction can't be deferred, so it
-    /// may use twice the usual reply memory. A gateway's shared connection may use only a quarter
-    /// of the usual amount, because each gateway thread has such a connection, and a gateway can
+    /// The size limit, in bytes, of the read results of this client's next transaction.
+    ///
+    /// There is no limit until the client's replies in this step reach a threshold. After that,
+    /// only small results are sent. The threshold is twice the reply memory, because a chosen
+    /// transaction can't be deferred like a read. On a gateway's shared connection it is only a
+    /// quarter of the reply memory: each gateway thread has such a connection, and a gateway can
     /// read omitted results from the history.
     pub(super) fn max_txn_result_bytes(&self, client: ClientId) -> u64 {
         let reserved = self.reply_bytes.get(&self.memory_owner(client)).copied().unwrap_or(0);
@@ -346,8 +360,8 @@ impl Scheduler {
         }
 
         let caller = attached().map(|client| self.caller_of(client));
-        // Limiting a connection that several tenants share would also delay the light tenants on
-        // it.
+        // Report no cost for a connection that several tenants share. The leader would slow down
+        // the whole connection, including its light tenants.
         let Some(caller @ (CallerId::User(_) | CallerId::Address(_))) = caller else { return };
 
         let before = self.txn_costs.remove(&caller);

@@ -1,12 +1,16 @@
-//! Hints with which clients declare what the replies to their next watches and range queries may
-//! omit, such as old values. Losing a hint only makes a reply larger.
+//! Stores the hints with which clients declare what the learner may omit from its replies. Losing a
+//! hint only makes a reply larger. There are two kinds:
+//!
+//! - `OldValues` says whether the events of a client's next watches need the keys' previous values.
+//! - A *selection* says which records of one range query the client will use. The client sends it
+//!   just before the query.
 
 use std::collections::BTreeMap;
 
 use synod_protocol::ClientId;
 use synod_protocol::selection::{OldValues, Selection};
 
-/// The maximum number of one client's selections that wait for their queries (I14).
+/// The maximum number of selections that are stored for one client (I14: memory is bounded).
 const MAX_SELECTIONS: usize = 1_024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -15,7 +19,7 @@ pub(crate) struct Hints(BTreeMap<ClientId, ClientHints>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct ClientHints {
     old_values: OldValues,
-    /// The selections that wait for their range queries, by query id.
+    /// The selections whose range queries haven't been answered yet, by query id.
     selections: BTreeMap<u64, Selection>,
 }
 
@@ -24,7 +28,7 @@ impl Hints {
         self.0.entry(client).or_default().old_values = old_values;
     }
 
-    /// Whether a watch that arrives from this client now needs old values in its events.
+    /// Whether the events of this client's next watch must include the keys' previous values.
     pub(crate) fn old_values(&self, client: ClientId) -> OldValues {
         self.0.get(&client).map_or(OldValues::Included, |hints| hints.old_values)
     }
@@ -37,8 +41,8 @@ impl Hints {
         }
     }
 
-    /// Removes and returns the selection of a query. The client resends the selection with each
-    /// retry.
+    /// Removes and returns the selection of a query. It needn't be kept for a retry of the query,
+    /// because the client then sends the selection again.
     pub(crate) fn take_selection(&mut self, client: ClientId, query: u64) -> Option<Selection> {
         self.0.get_mut(&client)?.selections.remove(&query)
     }

@@ -1,11 +1,14 @@
-//! One memory budget for all replies that the learner has built or queued for clients in the same
-//! process, such as a server's gateway (I14: memory is bounded). A gateway has a connection for
-//! each thread and user, so limits per connection don't bound the total.
+//! The reply budget: one memory limit for all unsent replies to the clients that run in the
+//! learner's own process, such as a server's gateway (I14: memory is bounded). A limit per
+//! connection wouldn't bound the total, because a gateway has a connection for each thread and
+//! user.
 //!
-//! A tenant gets another reply only while it holds less of the budget than is free, so that it
-//! can't starve other tenants (A8). For example, a single tenant stops at about 50 of 100 MiB.
-//! These are the dynamic thresholds of Choudhury and Hahne (1998), as in the gateway's response
-//! budget.
+//! A tenant gets another reply only while its replies take less memory than is still free in the
+//! budget. For example, a single tenant stops at about 50 of 100 MiB, which leaves the rest to
+//! other tenants (A8: no user can take all resources). This is the dynamic threshold scheme of
+//! Choudhury and Hahne (1998).
+//!
+//! The gateway limits its own responses in the same way, with a separate *response budget*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +19,15 @@ use super::RETRY_MS;
 
 /// The reply budget is the process's response budget divided by this number.
 const BUDGET_DIVISOR: u64 = 4;
-/// A transaction's results count as small up to the reply budget divided by this number.
+/// A transaction's results count as small if they take at most the reply budget divided by this
+/// number.
 const MODEST_DIVISOR: u64 = 32;
-/// The largest budget. Longer queues gain no throughput, and the transport would drop their
-/// messages.
+/// The largest reply budget. Longer send queues would gain no throughput, and the transport would
+/// drop messages from them.
 const MAX_BUDGET_BYTES: u64 = 128 << 20;
-/// The retries of refused gets are spread out to this rate, because each attempt may read its value
-/// from disk.
+/// Refused gets are given increasing retry delays, so that their values are requested again at
+/// about this rate. Immediate retries would be costly, because each attempt may read its value from
+/// disk.
 const RETRY_BYTES_PER_MS: u64 = 512 << 10;
 /// The longest delay before a retry, in milliseconds.
 const MAX_RETRY_MS: u64 = 250;
@@ -32,13 +37,14 @@ pub(crate) struct ReplyBudget {
     max_bytes: u64,
     /// The clients in this process. Other clients are neither counted nor limited.
     clients: BTreeSet<ClientId>,
-    /// The bytes in each send queue that the last flush hasn't emptied.
+    /// The bytes that the last flush has left in each client's send queue. A flush hands the built
+    /// replies to the transport.
     queued: BTreeMap<ClientId, u64>,
     /// The bytes of each client's replies since the last flush.
     built: BTreeMap<ClientId, u64>,
     /// The sum of `queued` and `built`.
     used_bytes: u64,
-    /// The bytes of the values that were refused since the last flush.
+    /// The total size of the values whose gets were refused since the last flush.
     refused_bytes: u64,
 }
 
@@ -75,8 +81,8 @@ impl ReplyBudget {
         self.max_bytes / MODEST_DIVISOR
     }
 
-    /// Whether another reply may be built for this client. The reply's size isn't considered, so
-    /// that small replies can't starve a large one.
+    /// Whether another reply may be built for this client. The reply's size is deliberately
+    /// ignored. Otherwise a stream of small replies could keep a large reply from ever fitting.
     pub(super) fn fits(&self, client: ClientId, caller_of: impl Fn(ClientId) -> CallerId) -> bool {
         let free_bytes = self.max_bytes.saturating_sub(self.used_bytes);
         if self.used_bytes < free_bytes || !self.clients.contains(&client) {
@@ -95,7 +101,8 @@ impl ReplyBudget {
         }
     }
 
-    /// Counts a value that doesn't fit. Returns the milliseconds after which to retry its get.
+    /// Records that a get was refused because its value of `bytes` doesn't fit. Returns the
+    /// milliseconds after which the client should retry.
     pub(super) fn refuse(&mut self, bytes: u64) -> u64 {
         self.refused_bytes += bytes;
         (self.refused_bytes / RETRY_BYTES_PER_MS).clamp(RETRY_MS, MAX_RETRY_MS)

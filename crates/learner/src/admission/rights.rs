@@ -1,8 +1,11 @@
-//! Authorization of reads (A7): for which user each client acts, and what that user may see.
+//! Checks the permissions of reads (A7: users see only the keys that their roles allow). Writes are
+//! checked by the state machine instead.
 //!
-//! The state machine authorizes commands; this module authorizes everything that a learner sends by
-//! itself. Rights are checked in the state from which the reply is built, so a revoked right never
-//! reveals a later change. A client that acts for nobody in particular is unrestricted.
+//! A client may declare an *actor*, which identifies the user for which it acts. The client is then
+//! *restricted* to that user's permissions. A client that declares no actor is unrestricted.
+//!
+//! Permissions are checked in the same state from which the reply is built. So a user never sees a
+//! change that was made after the user's permission was revoked.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +19,7 @@ use synod_store::{Permission, StateMachine, Storage};
 pub(super) struct Identities(BTreeMap<ClientId, Actor>);
 
 impl Identities {
-    /// Restricts a client to the rights of `actor`, for the rest of its connection.
+    /// Restricts a client to the permissions of `actor`, for the rest of its connection.
     pub(super) fn restrict(&mut self, client: ClientId, actor: Actor) {
         self.0.entry(client).or_insert(actor);
     }
@@ -46,7 +49,8 @@ impl Identities {
         actor.map_or(Ok(()), |actor| machine.authorizer().check(actor, permissions, machine.leases()))
     }
 
-    /// Whether the session is open, and for a restricted client, whether its user opened it.
+    /// Whether the client may receive the replies of a session. The session must be open. If the
+    /// client is restricted, the session must also have been opened by the client's user.
     pub(super) fn may_attach<S: Storage>(
         &self,
         client: ClientId,
@@ -59,7 +63,8 @@ impl Identities {
         }
     }
 
-    /// The users and roles that the client may see. An unrestricted client may ask for one `user`.
+    /// The users and roles that the client may see. An unrestricted client may pass `user` to get
+    /// only that user.
     pub(super) fn visible_rights<S: Storage>(
         &self,
         client: ClientId,

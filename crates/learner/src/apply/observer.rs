@@ -1,8 +1,13 @@
-//! The apply observer: the state machine's callbacks while it applies one slot.
+//! The callbacks that the state machine makes while it applies one slot. They do these things:
 //!
-//! The callbacks record the changes in the history, track range tombstones, charge transactions to
-//! their tenants, and collect the read results for which attached clients wait. None of this is
-//! replicated state, so it may differ between learners (S7).
+//! - Record the slot's changes in the history.
+//! - Track range tombstones, with which a large delete hides its keys until they are removed.
+//! - Charge the work of transactions to their tenants.
+//! - Collect what this learner's clients wait for: the results of transactions, and receipts. A
+//!   receipt has the extra details that a gateway needs for an etcd response, such as the revision.
+//!
+//! None of this is replicated state, so it may differ between learners without violating S7 (all
+//! learners have the same state).
 
 use synod_protocol::Receipt;
 use synod_protocol::Revision;
@@ -20,7 +25,8 @@ pub(super) struct SlotObserver<'a> {
     delete_results: &'a mut DeleteResults,
     admission: &'a mut Admission,
     sessions: &'a Sessions,
-    /// The complete results of the slot's transactions, for attached clients.
+    /// The results of the slot's transactions, to be sent to attached clients. Results that still
+    /// lack the key count of a large delete go to `delete_results` instead.
     txn_results: Vec<TxnResults>,
     receipts: Vec<Receipt>,
     audits: bool,

@@ -1,4 +1,5 @@
-//! The conditions that stop the apply loop even if the next chosen slot is available.
+//! The conditions that stop the apply loop even if the next chosen slot is available. Most of them
+//! exist to keep memory bounded (invariant I14).
 
 use std::fmt;
 
@@ -14,30 +15,35 @@ use crate::state::State;
 /// The reason why a learner currently applies no slots. If several reasons hold, only one is
 /// reported.
 ///
-/// A missing slot is not a stall. The status shows that case as a known slot above the applied
-/// slot.
+/// Waiting for a slot that hasn't arrived is not a stall. In that case, the learner's status shows
+/// that its `known` slot, the highest known to be chosen, is above its applied slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Stall {
-    /// Writes are rate-limited while the keys under a range tombstone are collected, to bound
-    /// memory (I14). The next collection tick allows more slots to be applied.
+    /// The learner is removing the keys of a large range delete in the background. Later changes
+    /// wait in memory until that ends, so writes are rate-limited (I14). Each tick of the removal
+    /// allows more slots to be applied.
     TombstoneCollection,
-    /// The cluster version is newer than this release supports (S7). The learner must be upgraded.
+    /// The cluster version is newer than this release supports, so applying more slots could make
+    /// the state diverge (S7). The learner must be upgraded.
     UnsupportedClusterVersion,
-    /// Too much of the state hasn't been saved in a checkpoint (I14). The stall ends when a
-    /// checkpoint is durable.
+    /// The storage holds too many changes in memory that no checkpoint has saved (I14). The stall
+    /// ends when a checkpoint is durable.
     StorageFull,
-    /// Too many changes wait in memory, because they must enter the history after the changes of a
-    /// range delete (I14). The stall ends when the range tombstone is collected.
+    /// Too many changes wait in memory behind a large range delete (I14). They can't enter the
+    /// history until all keys of that delete have entered it, which also ends the stall.
     HistoryBacklog,
-    /// A release that didn't record lease owners wrote the state, and applying the next slot needs
-    /// the owners (S7). The stall ends when a peer's snapshot is installed.
+    /// The state was written by an old release that didn't record which user owns each lease.
+    /// Applying the next slot without the owners could make the state diverge (S7). The stall ends
+    /// when a peer's snapshot is installed.
     MissingLeaseOwners,
-    /// Too much of the history waits to be written (I14, I23). The stall ends when the disk has
-    /// caught up, is full, or has made no progress for a while.
+    /// Too much of the history waits to be written to disk. The learner waits instead of dropping
+    /// changes that an archive may still need (I14, I23). The stall ends when the disk has caught
+    /// up, is full, or has made no progress for a while.
     HistoryWriter,
-    /// Writes are rate-limited, so that the storage doesn't fill up before a checkpoint is durable
-    /// (I14). The next tick allows more slots to be applied.
+    /// The storage is close to `StorageFull`. Writes are rate-limited, so that it doesn't fill up
+    /// before the next checkpoint is durable (I14). Each timer tick allows more slots to be
+    /// applied.
     StorageScarce,
 }
 
@@ -99,8 +105,9 @@ impl fmt::Display for Stall {
     }
 }
 
-/// Whether the next slot depends on the lease owners, which this state lacks. The only learner of a
-/// cluster applies the slot anyway, because it has no peer from which it could diverge.
+/// Whether the next slot depends on the lease owners, which this state lacks. Always false if this
+/// is the cluster's only learner: it has no peer from which it could diverge, so it applies the
+/// slot anyway.
 #[cold]
 fn needs_lease_owners<S: Storage>(state: &State<S>, replication: &Replication) -> bool {
     let is_alone = !state.is_observer() && state.peers().next().is_none();

@@ -1,9 +1,12 @@
 //! Writes a learner's checkpoints on a background thread, while the learner keeps running.
 //!
-//! A [`RateLimiter`] slows the thread down, so that clients are served first. If the storage engine
+//! A [`RateLimiter`] slows the thread down, so that clients are served first. Between checkpoints,
+//! the thread lets the storage engine do maintenance, such as merging its tables. If the engine
 //! fails, the thread notifies the event loop, which exits the process (S3: a failed write or sync
-//! is never retried). A virtual host in tests has no threads, so there the event loop writes each
-//! checkpoint itself, and no virtual time passes.
+//! is never retried).
+//!
+//! Tests may run the daemon on a *virtual host*, which has simulated time and no threads. There the
+//! event loop writes each checkpoint itself, in zero simulated time.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::time::Duration;
@@ -20,25 +23,27 @@ use super::restart_files::RestartFiles;
 use crate::checkpoint::Checkpoint;
 use crate::learner::Learner;
 
-/// At shutdown, the time to wait for the current checkpoint, and then again for a final checkpoint.
-/// The final checkpoint reduces the slots that the next start must fetch.
+/// How long a shutdown waits for the checkpoint in progress. It then waits as long again for a
+/// final checkpoint, which leaves fewer slots to fetch at the next start.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The thread's nice value. It gets a third of a processor when another thread wants all of it.
-/// Only Linux has a nice value for each thread.
+/// The thread's nice value. When it competes for a processor with a thread of normal priority, it
+/// gets about a third as much time. It is set only on Linux, because other systems have no nice
+/// value per thread.
 #[cfg(target_os = "linux")]
 const NICE: i32 = 5;
 
-/// The number of batches to wait before creating an empty storage again, after the disk was full.
-/// On an idle learner, where only timers fire, this wait takes seconds.
+/// If the disk is too full to create an empty storage, the next attempt comes after this many
+/// batches of events. On an idle learner, that takes a few seconds.
 const STORAGE_RETRY_BATCHES: u32 = 256;
 
-/// The time between two requests that the engine review its postponed merges. It is long enough to
-/// include a timed checkpoint.
+/// The time between two *reviews*. In a review, the engine runs its postponed merges if little was
+/// written since the last review. The interval is long enough to include a periodic checkpoint, so
+/// any recent writes have reached the engine.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(12);
 
-/// Creates an empty storage in addition to the learner's current one. Returns `None` if the disk is
-/// full.
+/// Creates a second, empty storage, into which a peer's snapshot can be loaded. Returns `None` if
+/// the disk is full.
 type StorageFactoryFn<S> = Box<dyn FnMut(&S) -> Result<Option<S>, String> + Send>;
 
 /// Submits a job to the checkpoint thread. Returns false if the thread has ended.
@@ -60,7 +65,7 @@ pub(crate) struct CheckpointThread<S: Storage> {
     /// The limit on the thread's write rate.
     rate: RateLimiter,
     new_storage: StorageFactoryFn<S>,
-    /// Batches until `new_storage` is called again.
+    /// The number of batches to wait until `new_storage` is called again.
     storage_retry_batches: u32,
     divergence: DivergenceFile,
     restart: RestartFiles,
@@ -172,7 +177,8 @@ impl<S: Storage> CheckpointThread<S> {
     /// checkpoint can begin.
     pub(crate) fn begin_full(&mut self, learner: &mut Learner<S>) -> Result<bool, String> {
         let Some(checkpoint) = learner.last_checkpoint() else { return Ok(false) };
-        // The flag that marks a peer's snapshot also makes the writer save the whole state.
+        // `is_other` normally marks a state that came from a peer's snapshot. It is set here
+        // because it makes the writer save the whole state.
         self.begin(Checkpoint { is_other: true, ..checkpoint }).map(|()| true)
     }
 
@@ -183,8 +189,8 @@ impl<S: Storage> CheckpointThread<S> {
 
     /// Periodically lets the engine review its postponed merges, even if there are no more writes.
     pub(crate) fn review_if_due(&mut self) {
-        // Skip the review during a checkpoint. While a checkpoint is delayed, the store receives no
-        // writes, and would wrongly look idle.
+        // Skip the review during a checkpoint. Writes reach the store only through checkpoints, so
+        // a delayed checkpoint would make a busy store look idle.
         let now = host::unix_time();
         if !self.is_writing && now.abs_diff(self.reviewed_at) >= REVIEW_INTERVAL {
             self.reviewed_at = now;
@@ -228,7 +234,8 @@ impl<S: Storage> CheckpointThread<S> {
             return Ok(());
         }
 
-        // A thread that fails between two checkpoints sends its error before it ends.
+        // The thread has ended. If it failed between two checkpoints, its error is waiting in the
+        // channel.
         Err(self.done.try_iter().find_map(Result::err).unwrap_or_else(|| THREAD_ENDED.into()))
     }
 
@@ -266,8 +273,9 @@ impl<S: Storage> CheckpointThread<S> {
     }
 }
 
-/// Runs the engine's background maintenance, at least once, until there is a job. Returns
-/// `None` if the event loop has ended.
+/// Waits for the next job, and runs the engine's background maintenance meanwhile. At least one
+/// step of maintenance runs, even if a job is already waiting. Returns `None` if the event loop has
+/// ended.
 fn next_job<K: CheckpointWriter, J>(writer: &mut K, inbox: &Receiver<J>) -> Result<Option<J>, K::Error> {
     while writer.tidy()? {
         if let Ok(job) = inbox.try_recv() {

@@ -1,6 +1,9 @@
-//! Serves an operator's request to give back disk space: first a checkpoint, which takes the latest
-//! deletes to the engine, and then the engine's merge. A request names a slot, so a caller repeats
-//! it to ask how far it is. The work goes on if the caller leaves.
+//! Serves an operator's request to reclaim disk space. This takes two steps. First, a checkpoint
+//! passes the latest deletes to the disk engine. Then the engine merges its tables, which drops the
+//! deleted and overwritten records.
+//!
+//! A request names the slot up to which space should be reclaimed. The client polls for progress by
+//! repeating the same request. The work continues if the client disconnects.
 
 use std::sync::mpsc::{Receiver, TryRecvError};
 
@@ -12,14 +15,16 @@ use crate::learner::Learner;
 
 #[derive(Default)]
 pub(super) struct Defragmenter {
-    /// The highest slot that was asked for.
+    /// The highest slot that a client has requested.
     wanted: Slot,
-    /// The space of what was overwritten or deleted up to here is free.
+    /// The slot up to which the space of overwritten and deleted records has been reclaimed.
     done: Slot,
-    /// The slot that the running merge covers, and its reply.
+    /// The slot that the running merge covers, and the channel on which the engine reports whether
+    /// it had enough free space.
     merging: Option<(Slot, Receiver<bool>)>,
-    /// The slot of an attempt that lacked room, until a caller is told. That may be a later one,
-    /// who knows it for old because it hasn't seen the attempt running, and asks again.
+    /// The slot of an attempt that failed for lack of free space. It is reset once the failure has
+    /// been reported to a client. If that client didn't start the attempt, it recognizes the
+    /// failure as old, because it never got `Running`. It then repeats its request.
     failed: Slot,
 }
 
@@ -35,7 +40,7 @@ impl Defragmenter {
             return Defragmentation::Behind;
         }
         if self.failed >= slot {
-            // The next request tries again.
+            // Report the failure only once, so that the next request starts a new attempt.
             self.failed = Slot::ZERO;
             return Defragmentation::NoRoom;
         }
@@ -52,6 +57,7 @@ impl Defragmenter {
         self.wanted > self.done
     }
 
+    /// Takes the next step: begins the checkpoint, begins the merge, or handles the merge's result.
     #[cold]
     pub(super) fn advance<S: Storage>(
         &mut self,
@@ -61,6 +67,8 @@ impl Defragmenter {
         if let Some((slot, reply)) = &self.merging {
             match reply.try_recv() {
                 Err(TryRecvError::Empty) => return Ok(()),
+
+                // The engine closes the channel without a reply if it has nothing to merge.
                 Ok(true) | Err(TryRecvError::Disconnected) => {
                     tracing::info!(%slot, "defragmentation has finished");
                     self.done = *slot;

@@ -1,9 +1,9 @@
 //! Records a suspected divergence in the data directory, so that a restart doesn't clear the
 //! suspicion (S7: learners whose states differ don't serve until the difference is resolved).
 //!
-//! The file has one line for each peer whose hash chain differs. For example, `l2 700` means that
-//! 700 is the lowest slot known to differ from learner l2. A second, empty file marks a state that
-//! the operator has declared wrong.
+//! The file has one line for each peer whose state hash differs from this learner's. For example,
+//! `l2 700` means that 700 is the lowest slot at which the hash is known to differ from that of
+//! learner l2. A second, empty file marks a state that the operator has declared wrong.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -47,7 +47,8 @@ pub(crate) fn refuse_wrong_state(directory: &Path) -> Result<(), String> {
 }
 
 impl DivergenceFile {
-    /// Reads the file, if there is one, into a learner that hasn't started.
+    /// Reads the file, if there is one, and restores the suspicion in `learner`. Call this before
+    /// the learner starts.
     pub(crate) fn open<S: Storage>(directory: &Path, learner: &mut Learner<S>) -> io::Result<DivergenceFile> {
         let path = directory.join(NAME);
         let unusable = |why: String| {
@@ -119,8 +120,8 @@ impl DivergenceFile {
     }
 }
 
-/// Durably creates the file `DECLARED_WRONG`. It is empty, so it needs no temporary file, for which
-/// a full disk may have no space.
+/// Durably creates the file `DECLARED_WRONG`. It is created directly instead of through a temporary
+/// file, which might fail on a full disk. That is safe because the file is empty.
 fn create_marker(directory: &Path) -> io::Result<()> {
     File::create(directory.join(DECLARED_WRONG))?.sync_all()?;
     File::open(directory)?.sync_all()

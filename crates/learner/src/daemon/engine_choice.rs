@@ -1,9 +1,12 @@
 //! Decides when a learner moves from the memory engine to the disk engine. Nothing here does I/O.
 //!
-//! The decision uses two measures. The first is the size of the state, which is about the same at
-//! all learners. Its threshold depends on the learner's rank, so the learners move at different
-//! times without any coordination. The second is the memory that the process really uses. It also
-//! includes buffers, stacks, the allocator's overhead, and the old values that snapshots keep.
+//! The decision uses two measures:
+//!
+//! - The size of the state. It is about the same at all learners, so each learner uses a different
+//!   threshold, which depends on its id. The learners then move at different times without any
+//!   coordination.
+//! - The memory that the whole process uses. Besides the state, this includes buffers, stacks, the
+//!   allocator's overhead, and overwritten values that open snapshots still refer to.
 
 use synod_protocol::ClusterVersion;
 
@@ -16,30 +19,34 @@ pub enum Engine {
     Disk,
 }
 
-/// A percentage of the memory limit: `first` for the learner with the lowest id, and up to `spread`
-/// less for the others. For example, 45 and 21 give three learners 45, 38 and 31 percent.
+/// A threshold, as a percentage of the memory limit. It is `first` for the learner with the lowest
+/// id, and up to `spread` points lower for the others. For example, with `first` 45 and `spread`
+/// 21, three learners get 45, 38 and 31 percent.
 #[derive(Clone, Copy)]
 struct Threshold {
     first: u64,
     spread: u64,
 }
 
-/// A smaller state stays in memory, whatever else fills the memory, because the disk engine would
-/// need just as much.
+/// A state below this size never moves, however much memory the process uses. The disk engine would
+/// need just as much memory as such a small state.
 const WORTH_MOVING: Threshold = Threshold { first: 10, spread: 0 };
-/// A state of this size moves. Its memory may double if keys are overwritten during a checkpoint.
+/// A state of this size moves. The threshold is below half, because the state's memory may double
+/// if keys are overwritten during a checkpoint.
 const LARGE_STATE: Threshold = Threshold { first: 45, spread: 21 };
-/// A smaller state moves too, if the whole process needs this much memory.
+/// If the whole process needs this much memory, a state below `LARGE_STATE` moves too.
 const HIGH_USE: Threshold = Threshold { first: 70, spread: 15 };
-/// Above this usage, there isn't enough memory to convert while the learner keeps running.
+/// If the whole process needs this much memory, too little is left to convert the state while the
+/// learner keeps running.
 const TIGHT_USE: Threshold = Threshold { first: 82, spread: 6 };
-/// Above this usage, the learner can't continue in memory, so it moves at any cluster version.
+/// If the whole process needs this much memory, the learner can't continue with the memory engine.
+/// It then moves even at a cluster version that still allows a downgrade.
 const FINAL_USE: Threshold = Threshold { first: 90, spread: 9 };
 /// The percentage of the free memory that the loaded checkpoints may fill at startup.
 const LOADED_PERCENT: u64 = 85;
 
-/// Additional bytes per key that may suddenly be needed, when a hash table doubles and a checkpoint
-/// lists the changed keys.
+/// A reserve, in bytes per key, for sudden allocations. They occur when the hash table doubles its
+/// size, and when a checkpoint lists the changed keys.
 const BURST_BYTES_PER_KEY: u64 = 64;
 
 /// The inputs of the decision, for a learner that runs the memory engine.
@@ -82,8 +89,8 @@ pub(super) enum Choice {
 pub(super) enum Obstacle {
     NamedEngine,
     Disk,
-    /// The cluster may still be downgraded, and the earlier release wouldn't start as before on a
-    /// converted directory.
+    /// The cluster may still be downgraded to an earlier release. Converting the directory would
+    /// keep that release from starting as it did before.
     WayBack,
 }
 
@@ -93,7 +100,8 @@ pub(super) fn choose(facts: Facts) -> Choice {
         bytes >= facts.limit_bytes / 1_000 * per_mille
     };
 
-    // A snapshot replaces the state, so the two are in memory together only temporarily.
+    // A snapshot that is being fetched will replace the state. So both take memory at present, but
+    // only one of them will last.
     let lasting_bytes = facts.state_bytes.max(facts.fetched_bytes);
     let present_bytes = facts.state_bytes + facts.fetched_bytes;
     let needed_bytes = facts.used_bytes.max(present_bytes) + facts.keys * BURST_BYTES_PER_KEY;
@@ -113,8 +121,8 @@ pub(super) fn choose(facts: Facts) -> Choice {
         return Choice::Warn(Obstacle::WayBack);
     }
 
-    // A learner that is fetching a snapshot can't serve clients anyway, and must restart the
-    // transfer after the move.
+    // A learner that is fetching a snapshot gains nothing from a background move. It can't serve
+    // clients anyway, and it must restart the transfer after the move.
     if facts.fetched_bytes > 0 || reaches(needed_bytes, TIGHT_USE) {
         Choice::MoveAtOnce
     } else {
@@ -122,8 +130,9 @@ pub(super) fn choose(facts: Facts) -> Choice {
     }
 }
 
-/// The memory that the loaded checkpoints may take at startup. Larger checkpoints are converted to
-/// the disk engine, at any cluster version.
+/// The most memory that the memory engine may fill when it loads its checkpoints at startup. If
+/// they need more, they are converted to the disk engine, even at a cluster version that still
+/// allows a downgrade.
 pub(super) fn max_loaded_bytes(engine: Engine, limit_bytes: u64, used_bytes: u64) -> u64 {
     if engine == Engine::Memory {
         return u64::MAX;

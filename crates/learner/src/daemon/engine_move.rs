@@ -1,12 +1,17 @@
 //! Moves a running learner from the memory engine to the disk engine, when
 //! [`engine_choice`](super::engine_choice) decides that it should.
 //!
-//! The learner writes a full checkpoint, and keeps serving while another thread converts that
-//! checkpoint to the disk engine's store. It writes no further checkpoint, so acceptors keep the
-//! later slots (S11). Then the learner reopens with the store, and fetches those slots again, as
-//! after a crash. Clients wait only for this last step, not for the whole conversion. If memory
-//! runs short earlier, the learner closes immediately, and the conversion is finished during the
-//! reopening.
+//! The move has three steps:
+//!
+//! 1. The learner writes a full checkpoint.
+//! 2. Another thread converts that checkpoint to the disk engine's store, while the learner keeps
+//!    serving. The learner writes no further checkpoint, so acceptors keep the later slots (S11:
+//!    only synced slots are discarded).
+//! 3. The learner closes, and reopens with the new store. It fetches the later slots again, as
+//!    after a crash.
+//!
+//! Clients have to wait only during the last step. But if memory runs short earlier, the learner
+//! closes immediately, and the conversion is finished before it reopens.
 
 use std::sync::mpsc::{Receiver, channel};
 
@@ -22,12 +27,12 @@ use super::checkpoint_thread::CheckpointThread;
 use super::engine_choice::{Choice, Engine, Facts, Obstacle, choose};
 use crate::learner::Learner;
 
-/// Memory is measured each time that the memory limit divided by this number has arrived as slots
-/// or snapshot chunks. Even tiny keys, which take ten times their size in memory, then add only one
-/// percent between measurements.
+/// Memory use is measured whenever the learner has received another 1/1024 of its memory limit, as
+/// slots or as snapshot chunks. That is often enough even for tiny keys, which take ten times their
+/// size in memory: the use then grows by only one percent between two measurements.
 const MEASURE_DIVISOR: u64 = 1_024;
-/// The conversion's cache is at most the memory limit divided by this number, because the keys are
-/// still in memory.
+/// The conversion's cache takes at most the memory limit divided by this number. The cache must be
+/// small, because the memory engine still holds all keys.
 const CACHE_DIVISOR: u64 = 32;
 /// The number of ticks until the free disk space is checked again, and until a failed move is
 /// retried. A tick is about a second.
@@ -51,12 +56,12 @@ pub(super) struct EngineMove {
     engine: Engine,
     directory: Directory,
     stage: Stage,
-    /// The count of received bytes at the last measurement, and the number of further bytes after
-    /// which the next measurement is due.
+    /// `measured_at_bytes` is the count of received bytes at the last measurement. The next
+    /// measurement is due when the count has changed by `measure_after_bytes`.
     measured_at_bytes: u64,
     measure_after_bytes: u64,
-    /// The reason why the disk allows no conversion, and the number of ticks until it is checked
-    /// again.
+    /// `disk_trouble` is the reason why the disk allows no conversion, if there is one.
+    /// `disk_ticks` is the number of ticks until the disk is checked again.
     disk_trouble: Option<String>,
     disk_ticks: u32,
     /// The obstacle that prevents a move that is due.
@@ -114,7 +119,7 @@ impl EngineMove {
     }
 
     /// Measures the memory if that is due, and advances the move. If no move is under way, begins
-    /// the ordinary checkpoints instead.
+    /// an ordinary checkpoint instead, if one is due.
     #[inline]
     pub(super) fn after_batch<S: Storage>(
         &mut self,
@@ -147,7 +152,8 @@ impl EngineMove {
             self.disk_trouble = self.disk_space_shortage(learner);
             self.disk_ticks = DISK_CHECK_TICKS;
         }
-        // Until a corrupt checkpoint is rewritten, only memory has the state.
+        // Don't convert a corrupt checkpoint. Until it is rewritten, the only intact copy of the
+        // state is in memory.
         let can_convert = self.disk_trouble.is_none() && learner.state.corruption.is_none();
         let choice = choose(Facts { can_convert, ..facts });
 
@@ -182,7 +188,8 @@ impl EngineMove {
         // If the files can't be read, the conversion will report the error.
         let room = conversion::room(self.directory.path(), 0).ok()?;
 
-        // Most keys may not be in a checkpoint yet, so the files may understate the size.
+        // The estimate from the files may be too low, because most keys may not be in a checkpoint
+        // yet.
         let needed_bytes = room.needed_bytes.max(learner.machine().storage().bytes());
         (room.free_bytes < needed_bytes).then(|| {
             format!(
@@ -208,8 +215,8 @@ impl EngineMove {
 
         match &self.stage {
             Stage::Due => {
-                // A full checkpoint converts fastest, and relies on no older file, which may be
-                // corrupt.
+                // Write a full checkpoint, because it converts fastest. It also doesn't depend on
+                // older checkpoint files, which may be corrupt.
                 if checkpoints.begin_full(learner)?
                     || learner.checkpoints.synced() == learner.machine().applied()
                 {
@@ -223,8 +230,9 @@ impl EngineMove {
             Stage::Checkpointing => self.convert(learner, gauge.usage().limit_bytes),
             Stage::Converting(result) => match result.try_recv() {
                 Ok(Err(why)) if self.has_checkpoints() => self.postpone(&why),
-                // The store has already replaced the checkpoints, and the state of the disk is
-                // unknown, so the process must exit (S3).
+                // The conversion failed after the store had replaced the checkpoints. The state of
+                // the disk is unknown, so the process must exit (S3: a failed write or sync is
+                // never retried).
                 Ok(Err(why)) => return Err(why),
                 Ok(Ok(())) => self.stage = Stage::Closing,
                 Err(_) => {}
@@ -234,7 +242,8 @@ impl EngineMove {
         Ok(())
     }
 
-    /// Starts the thread that converts the checkpoints. A virtual host converts them synchronously.
+    /// Starts the thread that converts the checkpoints. Tests on a virtual host have no threads, so
+    /// there the conversion runs synchronously.
     fn convert<S: Storage>(&mut self, learner: &Learner<S>, limit_bytes: u64) {
         let config = learner.state.config.clone();
         let options =
@@ -244,11 +253,11 @@ impl EngineMove {
 
         let (report, result) = channel();
         let work = move || {
-            // `directory` outlives the store. The reopening waits for this handle, so it can't open
-            // the store while this thread still has it open.
+            // This closure holds `directory` until the store is closed again. The learner reopens
+            // only after all such handles are dropped, so the store is never open twice.
             let converted = span
                 .in_scope(|| conversion::prepare_store(directory.share(), config.id, config.limits, options));
-            // The learner may have closed meanwhile.
+            // Sending fails if the learner has closed meanwhile, and then nothing needs the result.
             let _ = report.send(converted.map_err(|error| error.to_string()));
         };
 

@@ -1,5 +1,5 @@
 //! Writes a learner's MVCC history to disk on a background thread, while the learner keeps running.
-//! The history is synced before each checkpoint, so that it survives a restart (I22).
+//! The history is synced before each checkpoint, so that it survives a restart (invariant I22).
 
 use std::io;
 use std::path::Path;
@@ -29,9 +29,9 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct HistoryThread(Arc<HistoryFiles<Folder>>);
 
 impl HistoryThread {
-    /// Opens the history in the data directory for a learner that hasn't started, and starts the
-    /// thread. The history retains up to `max_bytes`, and also the changes of the last `min_age_s`
-    /// seconds.
+    /// Opens the history in the data directory, and starts the thread. Call this before the learner
+    /// starts. The history retains `max_bytes` of changes, or more if that is needed to cover the
+    /// last `min_age_s` seconds.
     pub(crate) fn open<S: Storage>(
         data_dir: &Path,
         learner: &mut Learner<S>,
@@ -59,7 +59,8 @@ impl HistoryThread {
         }
 
         let files = Arc::new(files.pausing_with(std::thread::sleep));
-        // In a server, the process may outlive this learner.
+        // The thread holds only a weak reference, so that it ends when the learner closes. In a
+        // server, the process may keep running after that.
         let written = Arc::downgrade(&files);
         std::thread::Builder::new().name(HISTORY_DIR.into()).spawn(move || {
             let mut is_backfill_failing = false;
@@ -107,8 +108,9 @@ impl HistoryThread {
         self.0.scrub_targets()
     }
 
-    /// Drops the history up to the end of a corrupt file, and enables a backfill from peers.
-    /// Returns false, and does nothing, unless `file` is a history file that is still in use.
+    /// Handles a corrupt history file. Drops that file and all older history, and lets the learner
+    /// fetch the lost part from its peers (a backfill). Returns false, and does nothing, unless
+    /// `file` is a history file that is still in use.
     pub(crate) fn on_corrupt_file<S: Storage>(&self, learner: &mut Learner<S>, file: &str) -> bool {
         let is_in_use = self.0.on_corrupt_file(file);
         if is_in_use {
@@ -121,7 +123,8 @@ impl HistoryThread {
         is_in_use
     }
 
-    /// The files that reads have found corrupt since the last call. Peers may have what was lost.
+    /// Returns the files that reads have found corrupt since the last call. If there are any,
+    /// starts a backfill, because peers may have the lost changes.
     pub(crate) fn take_corrupt_files<S: Storage>(&self, learner: &mut Learner<S>) -> Vec<String> {
         let files = self.0.take_corrupt_files();
         if !files.is_empty() {
@@ -138,7 +141,8 @@ impl HistoryThread {
     }
 }
 
-/// The thread's work on a virtual host, which has no threads.
+/// Does the thread's work as an async task. Tests on a virtual host use this, because they have no
+/// threads.
 async fn write_as_task(files: Weak<HistoryFiles<Folder>>, wakeups: Receiver<()>) {
     let mut written_at = host::unix_time();
     loop {

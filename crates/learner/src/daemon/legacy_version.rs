@@ -21,15 +21,20 @@ pub(crate) fn cluster_version(directory: &Path, version_file: &str) -> Option<Cl
     infer(&names, lock.lines().count(), version_file)
 }
 
-/// Identifies the release by the number of lines in the lock file, which each process rewrites. The
-/// release of cluster version 1 and the offline tools write one line, the release of version 2
-/// writes two, and later releases write three. The lock file isn't synced, and may be missing.
+/// Infers the cluster version from the directory's file names, and from the number of lines in its
+/// lock file. Each process rewrites the lock file:
+///
+/// - The release of cluster version 1 writes one line. So do the offline tools.
+/// - The release of cluster version 2 writes two lines.
+/// - Later releases write three lines.
+///
+/// The lock file isn't synced, so it may also be empty or missing.
 fn infer(names: &[String], lock_lines: usize, version_file: &str) -> Option<ClusterVersion> {
     let has = |prefix: &str| names.iter().any(|name| name.starts_with(prefix));
     match lock_lines {
         2 => Some(ClusterVersion::V2),
         3.. => None,
-        // The release of version 1 keeps no history on disk.
+        // The release of version 1 keeps no history on disk, so a history folder means version 2.
         _ if has(HISTORY_DIR) && !has(version_file) => Some(ClusterVersion::V2),
         1 => Some(ClusterVersion::V1),
         _ => (!has(version_file) && (has("owner") || has("checkpoint-"))).then_some(ClusterVersion::V1),

@@ -1,10 +1,11 @@
 //! Limits the rate at which checkpoints are written, because they share the disk and the processors
 //! with the processes that serve clients.
 //!
-//! After each step, the writing thread sleeps in proportion to the bytes that it wrote. The event
-//! loop raises the rate as the log since the start of the checkpoint grows. So a checkpoint always
-//! completes, and soon enough that acceptors needn't keep a long log. No clock is read, so the time
-//! that a step itself takes doesn't shorten the sleep.
+//! The writing thread sleeps after each piece of a checkpoint, in proportion to the piece's size.
+//! The time that the write itself took isn't deducted, because no clock is read.
+//!
+//! The event loop raises the rate if many new slots arrive during a checkpoint. So the checkpoint
+//! completes before the acceptors have to keep a long log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,8 +40,8 @@ impl RateLimiter {
     }
 }
 
-/// Returns the next sleep for `bytes`, at most [`MAX_SLEEP`], and the bytes that this sleep doesn't
-/// cover.
+/// Returns how long to sleep for `bytes`, but at most [`MAX_SLEEP`]. Also returns the remaining
+/// bytes, which need another sleep.
 fn next_sleep(bytes: f64, bytes_per_s: u64) -> (Duration, f64) {
     let rate = bytes_per_s.max(1) as f64;
     if bytes <= rate * MAX_SLEEP.as_secs_f64() {

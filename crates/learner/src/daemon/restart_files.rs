@@ -1,9 +1,10 @@
-//! Two small files that give a learner's next start the information that a checkpoint lacks.
+//! Two small files that hold what a learner needs at its next start, in addition to its checkpoint.
 //!
-//! - `members` holds the cluster's ID and its current roster. With it, the learner stays in that
-//!   cluster even before its first checkpoint (S13: only the intended cluster answers), and finds
-//!   the cluster even if all addresses in its cluster file are outdated.
-//! - `stopped-cleanly` holds the slot at which the learner stopped with everything saved.
+//! - `members` holds the cluster's ID and its current roster. The ID keeps a restarted learner in
+//!   the same cluster, even if it has no checkpoint yet (S13: a process stays with its cluster).
+//!   The roster lets it find that cluster, even if all addresses in its cluster file are outdated.
+//! - `stopped-cleanly` is a marker of a clean shutdown. It holds the slot at which the learner
+//!   stopped with everything saved.
 //!
 //! A learner works without either file, so a failure to write one is only logged.
 
@@ -35,12 +36,14 @@ pub(crate) struct RestartFiles {
     roster_number: u64,
     /// The contents of the file `members`, as last read or written.
     stored_members: Option<Members>,
-    /// The Unix time at which the write of the newest roster last failed, until it succeeds.
+    /// The Unix time of the last failed attempt to write the newest roster. `None` if no retry is
+    /// pending.
     failed_at: Option<Duration>,
 }
 
 impl RestartFiles {
-    /// Reads the files into a learner that hasn't started.
+    /// Reads the files, and passes their contents to `learner`. Call this before the learner
+    /// starts.
     pub(crate) fn open<S: Storage>(directory: &Path, learner: &mut Learner<S>) -> RestartFiles {
         let (mut restart, marker) = (Restart::default(), directory.join(STOPPED_CLEANLY));
         // The marker must be durably deleted before the learner applies another slot. Otherwise a
@@ -54,7 +57,8 @@ impl RestartFiles {
         RestartFiles { directory: directory.into(), roster_number: 0, stored_members, failed_at: None }
     }
 
-    /// Reports a corrupt file `members`. Call it before the first update replaces that file.
+    /// Reports it if the file `members` is corrupt. Call this before the first `update`, which
+    /// replaces that file.
     pub(crate) fn report_corruption(&self, setup: &Setup) {
         let path = self.directory.join(MEMBERS);
         if self.stored_members.is_none() && fs::read(path).is_ok_and(|bytes| decode(&bytes).is_none()) {

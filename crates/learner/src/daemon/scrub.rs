@@ -1,4 +1,9 @@
-//! Connects a learner's files to the daemon's scrubs, and tells the role what it must repair.
+//! Handles corruption in the files that hold a learner's replicated state. It lists those files for
+//! the daemon's *scrub*, which reads files back and verifies their checksums. It then tells the
+//! learner which repair a corrupt file needs:
+//!
+//! - If the file's contents are still in memory, the next checkpoint rewrites the file.
+//! - If the file is a table of the disk engine, a peer's snapshot must replace the whole store.
 
 use std::path::{Path, PathBuf};
 
@@ -21,12 +26,14 @@ pub(super) struct StateFiles {
     integrity: Box<dyn Integrity>,
     /// The free space on the disk. It is measured at most once per tick.
     free_bytes: Option<u64>,
-    /// The corrupt file that the start has set aside, and the slot of the state that was left.
+    /// The corrupt file that was quarantined at startup, if any, and the applied slot of the state
+    /// that could still be loaded.
     set_aside: Option<(String, Slot)>,
 }
 
 impl StateFiles {
-    /// For a learner that hasn't started. Its store may be known to be corrupt.
+    /// Call this before the learner starts. If the engine already knows of a corrupt file, this
+    /// informs the learner.
     pub(super) fn new<S: Storage>(
         directory: &Path,
         integrity: Box<dyn Integrity>,
@@ -38,7 +45,8 @@ impl StateFiles {
         files
     }
 
-    /// Reports the corrupt file that the start has set aside, if there is one.
+    /// Reports and remembers `file`, a corrupt file that was quarantined at startup, if there is
+    /// one.
     pub(super) fn after_quarantine<S: Storage>(
         self,
         file: Option<String>,
@@ -57,7 +65,8 @@ impl StateFiles {
             .collect()
     }
 
-    /// Returns false unless this is one of the files, and still in use.
+    /// Records that the file `name` is corrupt. Returns false if it isn't one of the state's files,
+    /// or is no longer in use.
     pub(super) fn on_corrupt_file<S: Storage>(&mut self, learner: &mut Learner<S>, name: &str) -> bool {
         let is_in_use = self.integrity.on_corrupt_file(name);
         self.inform(learner);
@@ -75,7 +84,8 @@ impl StateFiles {
         }
     }
 
-    /// Passes the engine's record of corruption to the role.
+    /// Copies the engine's record of corruption to the learner. If a table is corrupt, also tells
+    /// the learner whether the disk has enough space for the repair.
     #[cold]
     fn inform<S: Storage>(&mut self, learner: &mut Learner<S>) {
         let corruption = self.integrity.corruption().map(|(_, remedy)| match remedy {
@@ -97,8 +107,8 @@ impl StateFiles {
         Folder(self.directory.clone()).capacity().free_bytes
     }
 
-    /// Checks the files that can be rewritten from memory, and rewrites them if necessary. This is
-    /// the last chance, so it has no time limit.
+    /// Verifies the files whose contents are also in memory, and rewrites them if one is corrupt.
+    /// This has no time limit, because the intact copy in memory is lost when the process exits.
     pub(super) fn verify_at_shutdown<S: Storage>(
         &mut self,
         learner: &mut Learner<S>,
@@ -112,13 +122,15 @@ impl StateFiles {
             }
         }
 
-        // The checkpoint under way may be the repair, or may have begun before the finding.
+        // Wait for any checkpoint in progress, and then check again. That checkpoint may repair the
+        // file, but not if it began before the corruption was found.
         if self.integrity.corruption().is_some() {
             checkpoints.finish(learner)?;
         }
         self.inform(learner);
         if learner.state.corruption == Some(Corruption::Rewritable) {
-            // Space may have been freed since the last attempt.
+            // End any backoff after a full disk, because space may have been freed since the last
+            // attempt.
             learner.checkpoints.on_retry_timer();
             checkpoints.begin_now(learner)?;
             checkpoints.finish(learner)?;
@@ -134,7 +146,7 @@ impl StateFiles {
         Ok(())
     }
 
-    /// The corruption that isn't repaired yet, for operators.
+    /// Describes any unrepaired corruption for the operator, with its consequence and advice.
     pub(super) fn describe<S: Storage>(&self, learner: &Learner<S>) -> Option<String> {
         if let Some((file, applied)) = &self.set_aside
             && *applied == learner.machine().applied()
@@ -176,7 +188,8 @@ impl StateFiles {
     }
 }
 
-/// The free space that a repair needs. It includes a margin, since an acceptor may share the disk.
+/// The free space that is needed to load a peer's snapshot into a second store. It includes a
+/// margin of a quarter, because an acceptor may share the disk.
 fn second_store_bytes<S: Storage>(learner: &Learner<S>) -> u64 {
     learner.machine().storage().bytes() / 4 * 5
 }

@@ -1,5 +1,5 @@
-//! The maintenance that a learner's event loop performs between two batches: it starts and finishes
-//! checkpoints, monitors the memory, and repairs corrupt files.
+//! The maintenance that a learner's event loop performs between two batches of events: it starts
+//! and finishes checkpoints, monitors the memory, and repairs corrupt files.
 
 use synod_console::memory::{MemoryGauge, Usage};
 use synod_daemon::Maintenance;
@@ -15,8 +15,8 @@ use super::scrub::StateFiles;
 use crate::learner::Learner;
 use crate::state::Corruption;
 
-/// The memory limit is read again after this many ticks. It comes from several files, and rarely
-/// changes.
+/// The process's memory limit is read again only after this many ticks, because that means reading
+/// several files, and the limit rarely changes.
 const LIMIT_TICKS: u64 = 5;
 
 pub(super) struct Upkeep<S: Storage> {
@@ -24,7 +24,8 @@ pub(super) struct Upkeep<S: Storage> {
     files: StateFiles,
     gauge: MemoryGauge,
     defragmenter: Defragmenter,
-    /// Absent with the disk engine.
+    /// Moves the learner to the disk engine when memory runs short. `None` if the learner already
+    /// uses the disk engine.
     engine_move: Option<EngineMove>,
     ticks: u64,
 }
@@ -39,8 +40,9 @@ impl<S: Storage> Upkeep<S> {
         Upkeep { defragmenter: Defragmenter::default(), checkpoints, files, gauge, engine_move, ticks: 0 }
     }
 
-    /// Whether a conversion to the disk engine has taken over the checkpoint files. The conversion
-    /// verifies and removes those files itself.
+    /// Whether a conversion to the disk engine has taken over the checkpoint files. If so, they
+    /// must be neither written nor checked here, because the conversion verifies and removes them
+    /// itself.
     fn is_converting(&self) -> bool {
         self.engine_move.as_ref().is_some_and(EngineMove::forbids_checkpoints)
     }
@@ -119,7 +121,8 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
     }
 
     fn defragment(&mut self, learner: &Learner<S>, slot: Slot) -> Defragmentation {
-        // The memory engine needs no defragmentation, because its size counts only live records.
+        // Only the memory engine has an `engine_move`. That engine needs no defragmentation,
+        // because its reported size counts only live records.
         if self.engine_move.is_some() {
             return Defragmentation::Done;
         }
