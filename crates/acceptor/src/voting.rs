@@ -5,8 +5,8 @@
 //! decreases, and it votes for only one value in a given slot and ballot (S1).
 //!
 //! Each change is a [`Record`]. Part 6 shows how records change the state, which the handlers read
-//! through `self.durable`. Its `head()` has the promised ballot and the held prefix: the slot up to
-//! which this acceptor knows that all slots are chosen.
+//! through `self.durable`. Its `head()` has the promised ballot and the held prefix. That is the
+//! slot up to which this acceptor knows that all slots are chosen, and has their chosen values.
 //!
 //! The handlers set no timers, so they are generic over the timer type `T`. Failure detection,
 //! disk space and the batching of replies are in `acceptor.rs`, which can only read the state.
@@ -36,7 +36,8 @@ pub(crate) struct Voting {
     position: OwnPosition,
 }
 
-/// The disk's limits on an Accept. They can prevent a vote, as if the Accept had been lost.
+/// The disk's limits on an Accept. They can prevent votes, which is safe because the reply leaves
+/// those slots out.
 pub(crate) struct DiskLimits<F> {
     /// Called for each new vote. Returns whether the vote fits on the disk.
     pub(crate) reserve: F,

@@ -35,12 +35,17 @@
 //! 1. A Phase-1 quorum has promised c, and a Phase-2 quorum has voted for v in b. Such quorums
 //!    always share an acceptor.
 //! 2. That acceptor voted in b before it promised c, because it refuses b afterwards. It synced
-//!    the vote, so its promise reports that vote, or a later one in the same slot.
 //! 3. The leader of c proposes the value of the reported vote with the highest ballot. That ballot
-//!    is at least b. If it is b, the value is v, because a ballot has one leader, which proposes
+//!    is at least b. It is also below c, because the votes were reported before c proposed
+//!    anything. If it is b, the value is v, because a ballot has one leader, which proposes one
+//!    value per slot. If it is higher, the value is v by induction.
 //!    one value per slot. If it is higher, the value is v by induction.
+//! In step 2, an acceptor may instead report that the slot is already known to be chosen. The
+//! leader then proposes no new value for that slot. It may only fetch the chosen value, and resend
+//! that to acceptors that lack it. Part 6 explains this *held prefix*.
 //!
-//! In step 2, the acceptor may instead report that the slot is already known to be chosen. The
+//! A client's write is acknowledged only after a learner has applied its slot, and so only after it
+//! is chosen. Part 12 builds on this to show that no read is stale.
 //! leader then proposes no new value for that slot at all. Part 6 explains this *held prefix*.
 //!
 //! # Reading order
@@ -58,12 +63,14 @@
 //! | 10 | `proposer/src/leader/phase2.rs` | proposing values, and counting votes |
 //! | 11 | `learner/src/replication/log/in_order.rs` | applying slots in order |
 //! | 12 | `learner/src/read/quorum_read/rounds.rs` | linearizable reads |
-//!
 //! The code around these files decides when to campaign, what to batch and when to retransmit. It
+//! may delay or drop a message, as the network may, but the state of the core is private. The core
+//! trusts that code in two respects. It must start Phase 2 only once per ballot, and it must put
+//! each value into an Accept unchanged.
 //! may delay or drop a message, as the network may, but the state of the core is private.
 //!
 //! # What a first reading can skip
-//!
+//! The core mentions some extensions. Each item says how to read the code without one of them.
 //! The core mentions three extensions. Each item says how to read the code without one of them.
 //!
 //! - **Reconfiguration.** A *roster* lists the members. Assume that it never changes: `rosters.now`
@@ -73,5 +80,12 @@
 //! - **Detection of rolled-back disks.** A disk's *position* is the number of records that it has
 //!   synced. A disk that reports a lower position than before has forgotten votes, and isn't
 //!   counted. Assume that `rolled_back_from` always returns `None`.
+//! - **Restores.** In a cluster that was formed for a restore, every leader calls `fill_first_slot`
+//!   with the same marker value. Slot 1 then never has any other value, not even a no-op. Assume
+//!   that this function isn't called.
+//! - **Limits on memory and disk.** A promise is sent in *chunks*. Old values stay on disk, and are
+//!   loaded into a message just before it leaves. A full disk skips votes. Assume that every
+//!   promise has one chunk, that every value is in memory, and that every vote fits.
+//! - **The field `attachment`** of a quorum system has nothing to do with quorums. Ignore it.
 //!
 //! Ids such as S4 and M5 name the rules in `deploy/docs/specification.md`.

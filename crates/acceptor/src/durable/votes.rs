@@ -19,9 +19,9 @@
 //!
 //! Each Accept carries the leader's *chosen prefix*: the slot up to which that leader knows all
 //! slots to be chosen. It doesn't say which values were chosen, and an older vote may be for a
-//! value that lost. A vote in that leader's own ballot is reliable, because the leader sends one
-//! value per slot, and calls the slot chosen only if that value is the chosen one. So the held
-//! prefix grows only over slots whose vote is in the ballot of the Accept.
+//! value that lost. A vote in that leader's own ballot is reliable, however. In its chosen prefix,
+//! the only value that a leader ever sends for a slot is the chosen one. So the held prefix grows
+//! only over slots whose vote is in the ballot of the Accept.
 //!
 //! For example, a3 has the held prefix 6, and these votes:
 //!

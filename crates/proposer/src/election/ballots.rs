@@ -19,7 +19,8 @@ impl Ballots {
         self.highest_round = self.highest_round.max(ballot.round);
     }
 
-    /// Phase 1a: returns a ballot that has never been used, for a Prepare to all acceptors.
+    /// Phase 1a: returns a new ballot, for a Prepare to all acceptors. A restarted proposer may
+    /// repeat a round, but its random 64-bit `incarnation` makes the ballot a different one.
     pub(super) fn next(&mut self, proposer: ProposerId, incarnation: u64) -> Ballot {
         let ballot = Ballot { round: self.highest_round + 1, proposer, life: incarnation };
         self.observe(ballot);

@@ -4,12 +4,13 @@
 //! promises from a Phase-1 quorum. In each slot that isn't known to be chosen, it must then propose
 //! the value of the reported vote with the highest ballot (S4). Part 9 computes those values.
 //!
-//! For example, a2 and a3 promise the ballot `6.p3`, and a1 doesn't answer:
+//! Here is an example, unrelated to that of part 6. a2 and a3 promise the ballot `6.p3`, and a1
+//! doesn't answer:
 //!
 //! | | held prefix | slot 7 | slot 8 | slot 9 | slot 10 |
 //! |---|---|---|---|---|---|
 //! | a2 reports | 7 | (held) | w in `5.p2` | no vote | no vote |
-//! | a3 reports | 6 | u in `4.p1` | y in `4.p1` | no vote | z in `4.p1` |
+//! | a3 reports | 6 | u in `4.p1` | y in `4.p1` | no vote | z in `5.p2` |
 //! | p3 proposes | | nothing | w | a no-op | z |
 //!
 //! - Slot 7 is in a2's held prefix, so it is chosen. a3's vote there is irrelevant.
@@ -60,7 +61,7 @@ pub enum Phase1Step {
     AskMore(Slot),
     /// No quorum is complete yet, and this acceptor needs no further request.
     Waiting,
-    /// A quorum has promised, so the proposer leads.
+    /// A quorum has promised, so the proposer leads. It handles no further promise of this ballot.
     Done(Box<Phase1Result>),
     /// The acceptor's disk was rolled back and has forgotten votes, so it isn't counted (S12).
     Older,

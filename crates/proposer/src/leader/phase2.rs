@@ -8,8 +8,9 @@
 //! only the *chosen prefix*: the slot up to which all slots are chosen. It sends that number to the
 //! acceptors in every Accept, and the values up to there to the learners in `Chosen` messages.
 //!
-//! A leader needn't notice that a higher ballot has replaced it. The acceptors that promised that
-//! ballot refuse its Accepts, so it can't get a quorum for anything that the new leader missed.
+//! A leader needn't notice that a higher ballot has replaced it. Any Phase-2 quorum includes an
+//! acceptor that has promised the higher ballot. That acceptor either voted earlier, and so
+//! reported the value to the new leader, or it refuses the Accept.
 //!
 //! Batching, flow control and retransmission are in `pipeline.rs`.
 
@@ -27,7 +28,7 @@ pub(super) struct Phase2 {
     ballot: Ballot,
     /// The chosen prefix. It never decreases.
     chosen: Slot,
-    /// The first free slot. Every slot below it is chosen, in flight or required.
+    /// The first unused slot. Every slot below it is chosen, in flight or required.
     next: Slot,
     /// Values that have a slot but haven't been sent yet: the inherited values, and no-ops.
     required: BTreeMap<Slot, Value>,
@@ -61,7 +62,7 @@ impl Phase2 {
         Some(self.propose(slot, value))
     }
 
-    /// Proposes a new value in the first free slot. No acceptor of the Phase-1 quorum has voted
+    /// Proposes a new value in the first unused slot. No acceptor of the Phase-1 quorum has voted
     /// there, so no lower ballot can choose a value for it, and any value is safe.
     pub(super) fn propose_new(&mut self, value: Value) -> Entry {
         let slot = self.next;
@@ -69,7 +70,7 @@ impl Phase2 {
         self.propose(slot, value)
     }
 
-    /// Fills the free slots up to `slot` with no-ops, because a read is waiting for that slot.
+    /// Fills the unused slots up to `slot` with no-ops, because a read is waiting for that slot.
     pub(super) fn fill_up_to(&mut self, slot: Slot) {
         if slot >= self.next {
             self.required.extend((self.next.0..=slot.0).map(|number| (Slot(number), Value::NOOP)));

@@ -16,8 +16,9 @@
 //!
 //! For example, a1 and a2 have voted for `put x 5` in slot 42, and the write was acknowledged. The
 //! learner l2 has only applied slot 40 when it receives `get x`. In its round, a2 reports slot 42
-//! and a3 reports slot 41. l2 waits until it has applied slot 42, and answers 5. A round that began
-//! before the get arrived might have collected 41 from both, and l2 would have missed the write.
+//! and a3 reports slot 41. l2 waits until it has applied slot 42, and answers 5. In a round that
+//! began before the get arrived, a2 might have replied before it voted. Both would then have
+//! reported 41, and l2 would have missed the write.
 //!
 //! The highest slot may have only a vote for a failed leader's value, which was never chosen. The
 //! learner then asks the current leader to fill the log up to that slot. That request, the timers
@@ -57,8 +58,10 @@ struct Round<R> {
     peers: Vec<PeerRequest>,
     /// Each acceptor's reply: its disk, and the highest slot that it has voted in.
     replies: BTreeMap<AcceptorId, (DiskPosition, Slot)>,
-    /// The disk positions known when the round began, and those in each acceptor's first reply.
-    /// With later ones, every reply would soon look outdated while the cluster keeps writing.
+    /// The disk positions against which this round checks replies for rolled-back disks. They are
+    /// those known when the round began, and those in each acceptor's first reply. Positions
+    /// learned later are left out. They keep rising while the cluster writes, so each reply would
+    /// soon seem to come from a rolled-back disk, and the round would never end.
     positions: Arc<DiskPositions>,
 }
 
@@ -100,7 +103,8 @@ impl<R> Round<R> {
 }
 
 impl<R> Rounds<R> {
-    /// Round numbers start at the random `incarnation`, so that they don't repeat after a restart.
+    /// Round numbers start at the random 64-bit `incarnation`, so that a reply to an earlier
+    /// incarnation of this learner matches no round.
     pub(super) fn new(incarnation: u64) -> Self {
         Rounds {
             arrived: Vec::new(),
@@ -150,7 +154,9 @@ impl<R> Rounds<R> {
             return None;
         };
 
-        // An acceptor counts once. Its reply is replaced only if that reply didn't count.
+        // Each acceptor has one reply per round. A second reply replaces the first only if the
+        // first came from another disk, or seemed to come from a rolled-back one. A disk's first
+        // reply also adds the positions that it reports, unless the round has them already.
         let round = &mut self.in_flight[index];
         match round.replies.get(&from).filter(|(earlier, _)| earlier.id == disk.id) {
             Some((earlier, _)) if round.counts(*earlier) => return None,
