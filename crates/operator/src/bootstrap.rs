@@ -1,13 +1,19 @@
-//! Forms a new cluster, for `synod admin form`. A formation has two phases, as in two-phase commit
-//! (S12: a disk that has lost votes isn't counted, and each process knows its cluster).
+//! Forms a new cluster, for `synod admin form`. A formation has two phases, as in two-phase commit:
 //!
-//! First, all acceptors are prepared under one formation ID. Then they are opened. Only open
-//! acceptors vote. An interrupted formation can be run again, because the next step follows from
-//! the acceptors' states alone ([`plan`], a pure function).
+//! 1. Each empty acceptor is *prepared*: it gets a disk ID, and the ID of this formation. This has
+//!    nothing to do with Paxos's Prepare message.
+//! 2. When all acceptors are prepared under the same formation ID, they are *opened*: they get the
+//!    first roster. Only open acceptors vote.
 //!
-//! Once any acceptor is open, an empty acceptor is never prepared: it must have lost its disk, and
-//! with it votes that others may have counted. Acceptors with data from a release without rosters
-//! are opened like prepared ones, and their combined records determine the first roster.
+//! An interrupted formation can be run again, because the next step follows from the acceptors'
+//! states alone ([`plan`], a pure function).
+//!
+//! Once any acceptor is open, an empty acceptor is never prepared. It was prepared before, so it
+//! must have lost its disk. It may have lost votes too, and so must not count towards a quorum
+//! (rule S12 of the specification).
+//!
+//! Acceptors with data from a release that had no rosters are opened like prepared ones. The first
+//! roster is then built from the disks that they report.
 
 mod unattended;
 
@@ -33,8 +39,8 @@ pub use unattended::UnattendedFormation;
 /// Timeout for one acceptor's reply to one step.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of times that the acceptors' states are queried. A formation needs three
-/// queries: before preparing, before opening, and at the end. Each step that loses a race needs one
-/// more.
+/// queries: before preparing, before opening, and at the end. One more is needed each time that a
+/// concurrent formation takes a step first.
 const MAX_QUERIES: usize = 6;
 /// Timeout for processes that are still starting, or for a leader to be elected.
 pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -226,9 +232,9 @@ pub async fn form_successor(
     form_on_disks(cluster, settings, |_, _| serving_disk(old), &descent, timeout, report).await
 }
 
-/// The earlier clusters from which a new cluster descends. They are recorded in its roster, where
-/// members and clients read them (S13: a request is answered only by the cluster that its client
-/// intends).
+/// The earlier clusters from which a new cluster descends. They are recorded in the new cluster's
+/// roster, so that old members can tell whether they must stop, and clients whether they may switch
+/// to the new cluster.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Descent {
@@ -236,7 +242,8 @@ pub struct Descent {
     pub replaces: Option<ClusterId>,
     /// Further clusters whose members stop in the same way.
     pub predecessors: Predecessors,
-    /// The cluster whose state is loaded, followed by the cluster from which that one was loaded.
+    /// The cluster whose backup is restored into the new cluster, followed by the cluster from
+    /// which that one was itself restored.
     pub sources: Vec<ClusterId>,
 }
 
@@ -250,8 +257,9 @@ impl Descent {
     }
 }
 
-/// Generates a disk ID for a cluster that serves immediately, without a load. The ID records that
-/// the cluster replaces `old`, if that is given.
+/// Generates a disk ID for a cluster that serves immediately, without waiting for a restore. A disk
+/// ID also encodes whether its cluster waits for a restore, so IDs that happen to have that mark
+/// are rejected. If `old` is given, the ID encodes that the new cluster replaces `old`.
 fn serving_disk(old: Option<ClusterId>) -> DiskId {
     loop {
         let disk = old.map_or(DiskId(host::random()), |old| DiskId::succeeding(old, host::random()));
@@ -261,8 +269,8 @@ fn serving_disk(old: Option<ClusterId>) -> DiskId {
     }
 }
 
-/// Generates an acceptor's disk ID for a cluster that is formed to be loaded. The ID records that
-/// the cluster replaces `old`, if that is given.
+/// Generates an acceptor's disk ID, with the mark which shows that its cluster waits for a restore.
+/// If `old` is given, the ID also encodes that the new cluster replaces `old`.
 fn load_disk(cluster: &Cluster, old: Option<ClusterId>, formation: u128, acceptor: NodeId) -> DiskId {
     let rank = cluster.acceptors.keys().take_while(|id| NodeId::from(**id) != acceptor).count();
     disk_for_load(old, (formation as u32).wrapping_add(rank as u32), host::random())
@@ -305,8 +313,9 @@ async fn form_on_disks(
             send_step(cluster, |_| FormStep::Query, cluster.acceptors.keys().copied().collect(), &mut report)
                 .await?;
 
-        // An acceptor also refuses a step if a server with `--new-cluster` or another command was
-        // faster. So a refusal is final only if no state has changed since the step was planned.
+        // A refusal may only mean that a concurrent formation took the step first, for example a
+        // server with `--new-cluster`. So give up only if no acceptor's state has changed since the
+        // refused step was planned.
         if let Some((_, refusal)) = refused.take().filter(|(planned_on, _)| *planned_on == states) {
             return Err(refusal);
         }
@@ -319,7 +328,8 @@ async fn form_on_disks(
             }
             Plan::Open { formation, mut first, prepared } => {
                 descent.record_in(&mut first);
-                // If any acceptor is open or has data, the cluster already has a cluster version.
+                // Set the initial cluster version only if all acceptors are merely prepared. If any
+                // is open or has data, the cluster already has a version.
                 if states.values().all(|state| matches!(state, Formation::Prepared { .. })) {
                     set_version(cluster, settings.initial_cluster_version, &mut report).await?;
                 }
@@ -337,9 +347,9 @@ async fn form_on_disks(
     Err(FormError::Unsettled)
 }
 
-/// Sets the initial cluster version of the prepared acceptors: `wanted`, or the newest version that
-/// all of them support if that is lower. Sets no version if any acceptor runs a release without
-/// cluster versions.
+/// Sets the initial cluster version of the prepared acceptors to `wanted`, or to a lower version if
+/// some acceptor doesn't support `wanted`. Sets no version at all if any acceptor runs a release
+/// that has no cluster versions.
 async fn set_version(
     cluster: &ScopedCluster,
     wanted: ClusterVersion,

@@ -1,8 +1,8 @@
 //! Fetches a snapshot, history or key digests from learners, chunk by chunk.
 //!
-//! The fetcher owns the connections. It stays with one learner, and fails over round-robin. A
-//! [`ChunkRequest`] owns the cursor and the messages, so each transfer decides for itself whether
-//! another learner can continue it.
+//! The fetcher owns the connections. It stays with one learner, and fails over round-robin. The
+//! messages and the position in the data belong to a [`ChunkRequest`]. So each kind of request
+//! decides for itself whether another learner can continue where the last one stopped.
 
 mod pipeline;
 
@@ -39,9 +39,10 @@ pub(crate) struct ChunkFetcher {
     /// Timeout for connecting, and then for the next bytes of a reply.
     timeout: Duration,
     pipelines: BTreeMap<LearnerId, Pipeline>,
-    /// How many connections it has opened.
+    /// How many connections the fetcher has opened.
     connections: u64,
-    /// Why learners have put the last request off, or failed it.
+    /// For each learner that has reported one, the reason why it has deferred or failed its last
+    /// request.
     notices: BTreeMap<LearnerId, StallReport>,
 }
 
@@ -73,13 +74,14 @@ impl ChunkFetcher {
         self.connections
     }
 
-    /// Why `learner` has put the last request off or failed it, if it has said so.
+    /// The reason why `learner` has deferred or failed its last request, if it has reported one.
     pub(crate) fn notice(&self, learner: LearnerId) -> Option<&StallReport> {
         self.notices.get(&learner)
     }
 
-    /// Fetches one chunk from the current learner. Cancel-safe: a connection is reused only while
-    /// it is known which replies are due on it.
+    /// Fetches one chunk from the current learner. Cancel-safe: if the future is dropped, the
+    /// connection is closed, so that a pending reply can't be mistaken for the reply to a later
+    /// request.
     pub(crate) async fn fetch<R: ChunkRequest>(
         &mut self,
         cluster: &ScopedCluster,

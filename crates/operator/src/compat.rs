@@ -1,5 +1,5 @@
-//! Aliases that keep the public names of an earlier release (commit 15f95a26) working. New code
-//! uses the current names.
+//! Aliases for items that were renamed after they had been published (in commit 15f95a26). Each
+//! alias keeps the old, *released* name working. New code uses the current names.
 
 /// The released name of [`crate::bootstrap`].
 pub mod admin {
@@ -68,7 +68,8 @@ pub mod watch {
     pub use crate::monitor::format_milliseconds as milliseconds;
 }
 
-// The modules that have kept their own names re-export the following aliases.
+// The following aliases are for items in modules that weren't renamed themselves. Each such module
+// re-exports its group, for example `archive` re-exports `archive_aliases`.
 
 pub(crate) mod archive_aliases {
     pub use crate::archive::RecoveryWindow as Stretch;

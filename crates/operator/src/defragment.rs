@@ -13,26 +13,27 @@ use crate::scoped_cluster::ScopedCluster;
 /// The first protocol version with [`Control::Defragment`].
 const DEFRAGMENT_PROTOCOL: u32 = 18;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a learner may take to reply, or to reach the slot.
+/// How long a learner may take to reply, and how long it may take to apply the slot that
+/// `defragment` was given.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a defragmentation is incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum DefragmentError {
-    /// This learner lacks the space for it.
+    /// This learner has too little free disk space to defragment.
     #[error(
         "no space to defragment: learner {0} needs room for a copy of its live data and a reserve, up to 2.5 times that data; nothing is lost; free space in its data directory; its host has logged how much"
     )]
     NoRoom(LearnerId),
-    /// This learner has a corrupt file, which a merge might read.
+    /// This learner has a corrupt file, which the defragmentation might have to read.
     #[error("learner {0} was not defragmented: {1}")]
     Corrupt(LearnerId, String),
-    /// This learner has no state that it may save.
+    /// This learner hasn't begun, because it lags or suspects that its state has diverged.
     #[error(
         "learner {0} was not defragmented, because it lags or its state is in doubt; ask again once `synod status` shows that it serves"
     )]
     Behind(LearnerId),
-    /// This learner was lost during the work.
+    /// This learner stopped answering during its defragmentation.
     #[error("learner {0} stopped answering before it was defragmented ({1}); see its log, and ask again")]
     Interrupted(LearnerId, RpcError),
     /// All learners are down.
@@ -40,9 +41,11 @@ pub enum DefragmentError {
     NoLearner,
 }
 
-/// Waits until the space of what was replaced up to `slot` is free. It passes over learners that
-/// are down or of an earlier release, and fails if any other doesn't finish. If it is cancelled,
-/// those that were asked go on.
+/// Makes the learners free the space of the records that were overwritten or deleted up to `slot`,
+/// and waits until they have finished.
+///
+/// Skips learners that are down, or whose release can't defragment. Fails if any other learner
+/// doesn't finish. If the future is cancelled, the learners continue their work.
 pub async fn defragment(cluster: &ScopedCluster, slot: Slot) -> Result<(), DefragmentError> {
     let learners: Vec<LearnerId> = cluster.learners.keys().copied().collect();
     let replies = cluster.poller(learners, TIMEOUT).once(|connection| follow(connection, slot)).await;
@@ -63,7 +66,7 @@ pub async fn defragment(cluster: &ScopedCluster, slot: Slot) -> Result<(), Defra
     if has_succeeded { Ok(()) } else { Err(DefragmentError::NoLearner) }
 }
 
-/// How the work of a learner that has answered has ended.
+/// The result at a learner that has answered.
 enum Outcome {
     Done,
     NoRoom,
@@ -91,7 +94,7 @@ async fn follow(mut connection: Connection, slot: Slot) -> Result<Outcome, RpcEr
             Some(Defragmentation::Done) => return Ok(Outcome::Done),
             Some(Defragmentation::NoRoom) => return Ok(Outcome::NoRoom),
             Some(Defragmentation::Behind | Defragmentation::Running) => {
-                // The reply has no room for a reason.
+                // The `Behind` reply doesn't say why, so ask whether the cause is a corrupt file.
                 let corruption = connection.corruption().await.ok().flatten();
                 return Ok(corruption.map_or(Outcome::Behind, Outcome::Corrupt));
             }
@@ -99,7 +102,8 @@ async fn follow(mut connection: Connection, slot: Slot) -> Result<Outcome, RpcEr
     }
 }
 
-/// What one learner does for this caller.
+/// Tracks one learner's replies, to tell the result of this defragmentation from the result of an
+/// earlier one.
 #[derive(Default)]
 struct Attempt {
     has_begun: bool,
@@ -112,8 +116,8 @@ impl Attempt {
         match state {
             Defragmentation::Running => None,
             Defragmentation::Behind if waited < TIMEOUT => None,
-            // This failure is left over from an earlier caller, which didn't wait for it. The next
-            // request starts a new attempt.
+            // This failure is left over from an earlier defragmentation, whose client didn't wait
+            // for the result. Poll again, which starts a new attempt.
             Defragmentation::NoRoom if !self.has_begun => None,
             Defragmentation::Behind | Defragmentation::NoRoom | Defragmentation::Done => Some(state),
         }

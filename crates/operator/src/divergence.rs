@@ -1,5 +1,9 @@
-//! Implements `synod admin divergence`, which shows how the states of learners differ, and lets an
-//! operator declare one state correct (S7: all learners have the same state at a given slot).
+//! Implements `synod admin divergence`. All learners should have the same state at a given slot. If
+//! they don't, this command shows how their states differ, and lets an operator declare one state
+//! correct.
+//!
+//! Learners are compared by *digests*: a digest is a key's record with a hash in place of the
+//! value.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -112,8 +116,8 @@ pub async fn trust(cluster: &Cluster, right: LearnerId) -> Result<Vec<LearnerId>
                 return Err(DivergenceError::StillServing(*id, "a majority agrees with it".into()));
             }
             Err(why) if serves => return Err(DivergenceError::StillServing(*id, why)),
-            // A learner that is down still suspects divergence when it returns, and so serves no
-            // client.
+            // The remaining errors are harmless. A learner that suspected divergence still does so
+            // after a restart, and so serves no client.
             Ok(_) | Err(_) => {}
         }
     }
@@ -141,7 +145,8 @@ async fn query_all(
     replies.into_iter().map(|(id, reply)| (id, require_report(reply))).collect()
 }
 
-/// Returns `None` if the learner's release has no control messages.
+/// Sends `request`, and returns the learner's report. Returns `None` if the learner's release is
+/// too old for the request.
 async fn query(mut connection: Connection, request: &Control) -> Result<Option<Learner>, RpcError> {
     let (Status::Learner(status), true) = (connection.status().await?, connection.has_control()) else {
         return Ok(None);

@@ -1,5 +1,5 @@
-//! Discovers the running gateways. Gateways aren't in the roster, but each registers with the
-//! learners.
+//! Discovers the running gateways. Gateways aren't in the roster. But each gateway registers with
+//! the learners by sending them a *card*, a record that describes the gateway.
 
 use bytes::Bytes;
 use prost::Message;
@@ -7,8 +7,8 @@ use prost::Message;
 use crate::rpc::{Connection, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
 
-/// A gateway's card: the record with which the gateway registers with learners. It is etcd's
-/// `Member` message, plus fields that older gateways skip.
+/// A gateway's card. Its encoding is etcd's `Member` message, with additional fields that older
+/// gateways ignore.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Card {
     #[prost(string, repeated, tag = "4")]
@@ -24,8 +24,8 @@ pub(crate) struct Card {
 /// gateway is connected.
 pub(crate) async fn running_gateways(cluster: &ScopedCluster) -> Vec<Card> {
     let query = |mut connection: Connection| async move {
-        // The request must contain a card. This one is invalid, so that no gateway mistakes it for
-        // a member's card.
+        // The request for the cards also registers the sender's own card. This process is no
+        // gateway, so it sends an invalid card, which the gateways will ignore.
         let no_member = Bytes::from_static(&[0xff]);
         Ok(connection.status_and_cards(&no_member).await?.1)
     };

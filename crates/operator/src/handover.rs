@@ -1,5 +1,5 @@
-//! Implements `synod admin move-leader`: requests a leadership handover from the leader, and waits
-//! until the successor leads.
+//! Implements `synod admin move-leader`: asks the leader to hand over its leadership, and waits
+//! until the new leader has taken over.
 
 use std::time::Duration;
 
@@ -60,8 +60,8 @@ async fn find_leader(cluster: &ScopedCluster) -> Option<(ProposerId, Connection)
     select_ok(asked).await.ok().map(|(leader, _)| leader)
 }
 
-/// The leader according to the acceptors: the proposer of the highest ballot among the acceptors
-/// that still hear their leader.
+/// The leader according to the acceptors. Among the acceptors that still receive their leader's
+/// heartbeats, this takes the highest promised ballot, and returns its proposer.
 async fn leader_heard_by_acceptors(cluster: &ScopedCluster) -> Option<ProposerId> {
     let asked = cluster.acceptors.keys().map(|id| cluster.status((*id).into(), STATUS_TIMEOUT));
     let heard = join_all(asked).await.into_iter().filter_map(|status| match status {
@@ -76,9 +76,9 @@ pub async fn current_leader(cluster: &Cluster) -> Option<ProposerId> {
     find_leader(&ScopedCluster::of(cluster)).await.map(|(leader, _)| leader)
 }
 
-/// Makes `to` the leader of `cluster`. If `to` is `None`, the best of the other proposers becomes
-/// the leader. Returns the old leader and the new leader, which are the same if `to` was already
-/// the leader. Gives up after `timeout`.
+/// Makes `to` the leader of `cluster`. If `to` is `None`, the current leader picks one of the other
+/// proposers. Returns the old leader and the new leader, which are the same if `to` was already the
+/// leader. Gives up after `timeout`.
 pub async fn move_leader(
     cluster: &Cluster,
     to: Option<ProposerId>,

@@ -50,7 +50,8 @@ impl HistoryUnavailable {
     }
 }
 
-/// A request for the history of a key, or to retain the history.
+/// A request to a learner: either to send the history of a key, or to retain the history that an
+/// archive still needs.
 pub(crate) struct HistoryFetch(pub(crate) HistoryRequest);
 
 impl ChunkRequest for HistoryFetch {
@@ -70,9 +71,8 @@ impl ChunkRequest for HistoryFetch {
     }
 }
 
-/// Returns the time of `slot` by the leader's clock, in microseconds since 1970. The slot must be
-/// one that a learner has just served a read or a backup from. Returns `None` if no learner knows
-/// the time.
+/// Returns the time of `slot` by the leader's clock, in microseconds since 1970, or `None` if no
+/// learner knows that time. Use this only for the slot of a read or backup that has just finished.
 pub async fn slot_time(file: &Cluster, slot: Slot) -> Option<u64> {
     match ask_slot_time(&ScopedCluster::of(file), slot).await {
         Some(time_us) => Some(time_us),
@@ -98,8 +98,9 @@ async fn ask_slot_time(cluster: &ScopedCluster, slot: Slot) -> Option<u64> {
     None
 }
 
-/// Makes a linearizable read, so that a lagging learner catches up and doesn't return changes that
-/// were already compacted. Returns false if the learner is busy.
+/// Makes a linearizable read, which waits until the learner has caught up. A lagging learner might
+/// not have applied a compaction yet, and would return changes that were compacted. Returns false
+/// if the learner is busy.
 async fn catch_up(learner: &mut Connection) -> Result<bool, RpcError> {
     let query = ToLearner::Look(RangeQuery::read_barrier(0));
     let extract = |reply| match reply {
@@ -109,8 +110,9 @@ async fn catch_up(learner: &mut Connection) -> Result<bool, RpcError> {
     learner.call(&Message::Learner(query), extract).await
 }
 
-/// Calls `on_event` for each change of a key up to revision `newest`, oldest first, with the time
-/// of its slot in microseconds. Returns the revision after which the history is complete.
+/// Calls `on_event` for each change of a key up to revision `newest`, oldest first. Its first
+/// argument is the time of the change, in microseconds since 1970. Returns the revision up to which
+/// changes may be missing because learners have discarded them, or 0 if none are missing.
 pub async fn key_history(
     cluster: &Cluster,
     key: &Bytes,

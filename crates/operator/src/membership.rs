@@ -51,7 +51,8 @@ pub enum ReconfigurationError {
     /// The cluster file or the certificate doesn't match the running cluster.
     #[error("{0}")]
     Mismatch(#[source] RpcError),
-    /// The address is on another host, to which a cluster without TLS doesn't connect.
+    /// A new address is on another host, but a cluster without TLS connects only to loopback
+    /// addresses.
     #[error(
         "{0} is on another host, and this cluster has no `tls`, so it would be cut off; nothing was changed"
     )]
@@ -159,8 +160,8 @@ pub async fn current_cluster(file: &Cluster) -> Cluster {
     current_members(&ScopedCluster::of(file)).await.0.to_cluster()
 }
 
-/// Like `current_cluster`, but also returns the rosters. They are the default value if discovery
-/// fails.
+/// Like `current_cluster`, but also returns the current roster and any next roster. If discovery
+/// fails, it returns `Rosters::default()` for them.
 pub(crate) async fn current_members(file: &ScopedCluster) -> (ScopedCluster, Rosters) {
     let file = file.affiliated();
     match discover(&file, SHORT_TIMEOUT).await {

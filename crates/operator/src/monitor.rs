@@ -75,14 +75,14 @@ impl Monitor {
         Monitor { shared, _tasks: tasks }
     }
 
-    /// The cluster that the monitor polls. The value carries the monitor's scope, so requests that
-    /// are made with it reach the same cluster.
+    /// The cluster that the monitor polls. Requests that are made with this value reach only that
+    /// cluster, even if another cluster answers at some of its addresses.
     #[doc(hidden)]
     pub fn polled(&self) -> &Cluster {
         &self.shared.cluster
     }
 
-    /// The partitions of the last five minutes, oldest first.
+    /// The network partitions of the last five minutes, oldest first.
     #[doc(hidden)]
     pub fn partitions(&self) -> Vec<PartitionSpan> {
         self.shared.samples().partitions.spans(self.shared.now_ms())
@@ -154,8 +154,8 @@ impl Shared {
         self.samples().record(self.now_ms(), node, answer);
     }
 
-    /// The time of the next poll of `node`. Polls are aligned, so that samples of different
-    /// processes can be compared.
+    /// The time of the next poll of `node`. Polls happen at multiples of the interval, so that
+    /// different processes are sampled at the same moment.
     fn next_round(&self, node: NodeId) -> Instant {
         let is_leaderless = matches!(node, NodeId::Proposer(_)) && self.samples().leader().is_none();
         let round = if is_leaderless { ELECTION_POLL_INTERVAL } else { POLL_INTERVAL }.as_millis() as u64;

@@ -1,9 +1,10 @@
-//! Implements `synod admin place`, which reads and changes the sites and priorities of a running
-//! cluster's members.
+//! Implements `synod admin place`, which reads and changes the *placement* of a running cluster:
+//! the site of each member, and each proposer's priority in elections.
 //!
-//! Operators' changes are stored as edits, which override the cluster files. A change reads the
-//! edits from a quorum of acceptors, and writes newer edits to a quorum, as the ABD register does
-//! (Attiya, Bar-Noy and Dolev, 1995). Gossip spreads the edits to the other processes.
+//! Each process takes the initial placement from its cluster file. Operators' changes are stored as
+//! *edits*, which override the cluster files. A change first reads the edits from a quorum of
+//! acceptors, and then writes newer edits to a quorum, as in the ABD register (Attiya, Bar-Noy and
+//! Dolev, 1995). Gossip spreads the edits to the other processes.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -17,8 +18,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
 
-/// Once a quorum of acceptors has answered, the other members get the time that the quorum took,
-/// plus this much.
+/// The extra time for slow members. If a quorum of acceptors has answered after 100 ms, the other
+/// members get another 100 ms plus this much.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Why sites or priorities weren't changed.
@@ -51,7 +52,8 @@ pub struct SiteTolerance {
     pub may_lose: Vec<Site>,
     /// The sites that the cluster can't lose, each with the reason.
     pub needs: BTreeMap<Site, String>,
-    /// The members without a site. They may be anywhere, so they don't count.
+    /// The members without a site. They may be at any site, so they never count as survivors of a
+    /// site's loss.
     pub unplaced: Vec<String>,
 }
 
@@ -104,9 +106,9 @@ impl Display for SiteTolerance {
     }
 }
 
-/// Combines the processes' reports into one placement. If their cluster files differ, each member's
-/// own file takes precedence for that member, just as each proposer uses the priority from its own
-/// file.
+/// Combines the processes' reports into one placement. If their cluster files disagree about a
+/// member, that member's own file wins. This matches the elections, in which each proposer uses the
+/// priority from its own file.
 pub(crate) fn combine(cluster: &Cluster, reports: &BTreeMap<NodeId, HealthReport>) -> Placement {
     let in_files = |(node, _)| {
         let all = reports.get(&node).into_iter().chain(reports.values());
@@ -147,8 +149,8 @@ fn quorum(cluster: &Cluster) -> usize {
     cluster.quorums.phase1().max(cluster.quorums.phase2())
 }
 
-/// Collects the reports. Once `needed` acceptors have durable edits, the remaining members get only
-/// a short time, so that an unreachable site doesn't delay the result.
+/// Collects the reports. Once `needed` acceptors have reported that their edits are on disk, the
+/// remaining members get only a short time, so that an unreachable site doesn't delay the result.
 async fn collect_reports(
     mut replies: impl Stream<Item = Option<(NodeId, HealthReport)>> + Unpin,
     needed: usize,
@@ -171,8 +173,8 @@ fn count_acceptors(reports: &BTreeMap<NodeId, HealthReport>, counts: fn(&HealthR
     reports.iter().filter(|(node, report)| matches!(node, NodeId::Acceptor(_)) && counts(report)).count()
 }
 
-/// The sites and priorities that the members of `cluster` report. Returns `None` if no member
-/// reports any.
+/// The sites and priorities that the members of `cluster` report. Returns `None` if no member sends
+/// a report.
 pub async fn placement(cluster: &Cluster) -> Option<Placement> {
     let cluster = &ScopedCluster::of(cluster);
     let reports = exchange(cluster, &PlacementEdits::default()).await;

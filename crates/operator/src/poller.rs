@@ -87,10 +87,10 @@ impl<'a> StatusPoller<'a> {
         join_all(self.nodes.iter().copied().map(|node| self.keep_polling(node, handler))).await;
     }
 
-    /// Like [`StatusPoller::continuously`], for a changing set of processes. Each item of
-    /// `clusters` replaces the previous one, and its members are polled if `is_polled` is true for
-    /// them. A process that keeps its address keeps its connection. For a process that leaves, the
-    /// handler gets [`RpcError::Closed`].
+    /// Like [`StatusPoller::continuously`], for a cluster whose members change. Each item of
+    /// `clusters` is a new member list, of which `is_polled` selects the members to poll. A process
+    /// keeps its connection as long as its address stays the same. When a process leaves the list,
+    /// the handler gets [`RpcError::Closed`] for it.
     pub async fn follow(
         clusters: impl Stream<Item = Cluster>,
         is_polled: impl Fn(NodeId) -> bool,
@@ -150,7 +150,8 @@ impl<'a> StatusPoller<'a> {
         }
     }
 
-    /// Returns `Ok` if the connection broke between two polls, so that reconnecting needs no pause.
+    /// Polls `node` over one connection. Returns `Ok` if the connection broke between two polls,
+    /// which tells the caller to reconnect without a pause.
     async fn poll_while_connected(&self, node: NodeId, handler: &impl PollHandler) -> Result<(), RpcError> {
         let mut connection = Connection::open(&self.scope, self.cluster, node, self.timeout).await?;
         loop {
@@ -258,9 +259,9 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
     }
 }
 
-/// Waits at most `timeout` until all `nodes` accept connections. The processes may have just been
-/// started, and DNS may still cache a missing name or an old address for them. `report` is called
-/// once for each process that has to be waited for.
+/// Waits at most `timeout` until all `nodes` accept connections. Use this for processes that may
+/// have just been started. DNS errors and unreachable hosts are retried too, because a DNS cache
+/// may be outdated. `report` is called once for each process that has to be waited for.
 pub(crate) async fn wait_until_listening(
     cluster: &ScopedCluster,
     nodes: impl IntoIterator<Item = NodeId>,

@@ -1,7 +1,8 @@
 //! Detects progress, for timeouts that should expire only when a wait has stalled.
 //!
-//! Each awaited task has a number that rises as the work advances. Only a new maximum counts as
-//! progress, so neither a growing lag nor a process that keeps restarting extends a timeout.
+//! The waiting code keeps recording *measures*: numbers that rise as the work advances, such as a
+//! learner's applied slot. Only a new maximum counts as progress. For example, a learner that keeps
+//! restarting, and reapplies the same slots each time, doesn't extend the timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

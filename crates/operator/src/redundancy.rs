@@ -24,8 +24,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[error("the new members are in force, but {0}; see `synod status`, and run this again to wait on")]
 pub struct NotRedundant(String);
 
-/// Waits until the `newcomers` have caught up, and the cluster tolerates a failure if its quorums
-/// allow one. Fails after `timeout` without progress.
+/// Waits until the `newcomers` have caught up, and until the cluster can tolerate a failure. The
+/// second condition is skipped if the cluster is too small for that. Fails after `timeout` without
+/// progress.
 pub async fn wait_for_redundancy(
     cluster: &ScopedCluster,
     newcomers: &[NodeId],
@@ -43,8 +44,8 @@ pub async fn wait_for_redundancy(
         polled.facts.reports.values_mut().for_each(|report| report.files = None);
         let (status, ..) = polled.conclude();
 
-        // The target slot is fixed at the first poll that finds a leader, because under load no
-        // learner ever catches up with the leader completely.
+        // The newcomers must reach the slot that was chosen when a leader was first seen. The goal
+        // doesn't move, because under load no learner ever catches up with the leader completely.
         goal = goal.or(status.leader.as_ref().map(|leader| leader.chosen));
         let Some(obstacle) = obstacle(cluster, &status, newcomers, goal) else { return Ok(status) };
 

@@ -1,5 +1,8 @@
 //! Requests that go to a single process and need no client session: for its status or trace events,
 //! for a step of formation, or for a reconfiguration.
+//!
+//! Many of these requests are *control messages* (`Control`), which the oldest releases don't
+//! support. So the functions check the process's protocol version first.
 
 use std::io;
 use std::net::SocketAddr;
@@ -107,8 +110,9 @@ impl ScopedCluster {
         Connection::open(self.scope(), self, node, timeout).await
     }
 
-    /// Connects as a client does, by trying both the address in this cluster file and the address
-    /// in the current `members`. Behind a tunnel or NAT, only the file's address works.
+    /// Connects to `node` by trying both its address in this cluster file and its address in the
+    /// current `members`, as a client does. The file may be outdated, but behind a tunnel or NAT
+    /// only the file's address works.
     pub(crate) async fn connect_member(
         &self,
         members: &Cluster,
@@ -200,7 +204,8 @@ impl Connection {
         self.link.reader.protocol()
     }
 
-    /// Whether the process's release supports control messages, and therefore cluster version 3.
+    /// Whether the process's release supports control messages. Such a release also supports
+    /// cluster version 3.
     pub(crate) fn has_control(&self) -> bool {
         self.protocol() >= CONTROL_PROTOCOL
     }
@@ -230,8 +235,8 @@ impl Connection {
         Ok((Some(report.await?), stall))
     }
 
-    /// Requests the process's recent health and its placement. Returns `None` if its release is too
-    /// old to report them.
+    /// Requests the process's health report, which also has the sites and priorities that the
+    /// process knows. Returns `None` if its release is too old to send one.
     pub async fn health(&mut self) -> Result<Option<HealthReport>, RpcError> {
         if !self.has_control() {
             return Ok(None);
@@ -245,7 +250,9 @@ impl Connection {
         Ok(self.health().await?.and_then(|health| health.scrub?.unrepaired.into_iter().next()))
     }
 
-    /// Tells the process of further addresses of members, and waits until it has them.
+    /// Sends the process additional addresses at which it may find these members, and waits until
+    /// it has received them. This is for members that have moved while no quorum can record their
+    /// new addresses.
     #[doc(hidden)]
     pub async fn expect_at(&mut self, places: &[(NodeId, String)]) -> Result<(), RpcError> {
         for (node, address) in places {
@@ -277,7 +284,8 @@ impl Connection {
     }
 
     /// Requests a chunk of an acceptor's votes above the slot `after`. The request changes nothing.
-    /// Returns `None` if the acceptor isn't open, or if its release is too old for this request.
+    /// Returns `None` if the acceptor doesn't belong to a cluster yet, or if its release is too old
+    /// for this request.
     pub async fn votes(&mut self, after: Slot) -> Result<Option<Promise>, RpcError> {
         if !self.has_control() || self.cluster().is_none() {
             return Ok(None);
@@ -308,8 +316,9 @@ impl Connection {
         reply.await
     }
 
-    /// Requests the status. If the process is a learner, it is first sent `card`, the record with
-    /// which a gateway registers. The learner then also returns the cards of all its gateways.
+    /// Requests the process's status. From a learner, also requests the cards of all gateways that
+    /// are connected to it. A *card* is the record with which a gateway registers at a learner. The
+    /// request registers the sender under `card`.
     pub async fn status_and_cards(&mut self, card: &Bytes) -> Result<(Status, Vec<Bytes>), RpcError> {
         let (node, mut cards) = (self.link.hello.from, Vec::new());
         if let NodeId::Learner(_) = node {
@@ -317,7 +326,8 @@ impl Connection {
             self.link.outbox.push(&Message::Learner(ToLearner::Look(query)));
         }
 
-        // A learner whose release has no cards replies only with its status.
+        // A learner of an older release ignores the request for the cards, so wait only for the
+        // status.
         let message = Message::ask_status(node, 0);
         let status = self.call(&message, |reply| match reply {
             ToClient::Status { status, .. } => Some(status),
@@ -350,7 +360,8 @@ impl Connection {
         self.link.hello.standing.cluster
     }
 
-    /// The cluster that the process has adopted, or to which its data belongs.
+    /// The ID of the process's cluster, with the other details that the process gave about that
+    /// cluster in the handshake.
     #[doc(hidden)]
     pub fn profile(&self) -> Option<Profile> {
         self.link.profile()
@@ -425,7 +436,8 @@ impl Connection {
         timeout: Duration,
         mut extract: impl FnMut(Received<M>) -> Option<A>,
     ) -> Result<A, RpcError> {
-        // The caller may have switched to another cluster since this connection was opened.
+        // Fail if the process isn't in the cluster that this client uses. The client may have
+        // switched to another cluster since this connection was opened.
         if let Some(why) = self.scope.affiliation().and_then(|own| own.objection_to(&self.profile()?)) {
             return Err(RpcError::Link(io::Error::other(why).into()));
         }

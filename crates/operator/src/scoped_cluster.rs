@@ -1,10 +1,13 @@
-//! A cluster file together with its scope, which determines the clusters that connections may reach
-//! (S13: a request is answered by the cluster that its client intends, or not at all).
+//! A cluster file together with its *scope*, which determines whom a connection may reach.
 //!
-//! This crate's requests and polls are methods of this type, so they can't be made without a scope.
-//! The signatures of released functions accept only a [`Cluster`], so the scope travels as that
-//! cluster's attachment. [`ScopedCluster::of`] reads the attachment, and each `Cluster` that this
-//! type hands out carries it.
+//! Another cluster may be running at an address in the file, for example after a restore. A scope
+//! either allows any cluster, or only the one that the client belongs to. In the second case, the
+//! scope has an *affiliation*: the shared record of which cluster that is.
+//!
+//! This crate's requests and polls are methods of `ScopedCluster`, so they can't be made without a
+//! scope. But the functions of the stable public API take a plain [`Cluster`]. To get the scope
+//! through those functions, it is attached to each `Cluster` that this type hands out.
+//! [`ScopedCluster::of`] reads it back.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -17,8 +20,8 @@ use synod_protocol::{ClientId, Cluster, NodeId, Roster, Rosters};
 /// The addresses of a cluster's processes, and which cluster may answer at those addresses.
 #[derive(Clone, Debug)]
 pub struct ScopedCluster {
-    /// The addresses. `scope` is attached to this value too, so that a call to a released function
-    /// can't lose the scope.
+    /// The addresses. `scope` is also attached to this value, so that it isn't lost when the value
+    /// is passed on as a plain `Cluster`.
     cluster: Cluster,
     scope: Scope,
 }
@@ -43,12 +46,12 @@ impl ScopedCluster {
     }
 
     /// The addresses of `cluster`, in the scope that is attached to it. Use this for a `Cluster`
-    /// that was passed to a released function.
+    /// that was passed to a function of the public API.
     pub fn of(cluster: &Cluster) -> ScopedCluster {
         ScopedCluster::new(cluster, Scope::of(cluster))
     }
 
-    /// A `Cluster` with this scope attached, for released functions that take a cluster by value.
+    /// A `Cluster` with this scope attached, for public functions that take a cluster by value.
     pub fn to_cluster(&self) -> Cluster {
         self.cluster.clone()
     }

@@ -50,7 +50,8 @@ struct Outcome {
 }
 
 impl Outcome {
-    /// `failure` is the reason why the scrub couldn't be followed to its end.
+    /// Derives the result from a process's last report. `failure` is the error, if the scrub
+    /// couldn't be started or the process stopped answering.
     fn of(report: ScrubReport, failure: Option<String>) -> Outcome {
         let last =
             if report.running.is_none() { report.last.unwrap_or_default() } else { Default::default() };

@@ -2,9 +2,9 @@
 //! fetch their chunks from that learner, and restores receive their replies from it.
 //!
 //! The cluster file may be out of date, and learners may be down, lagging or joining. So this
-//! module discovers the members and requests each learner's status. It does so at the start, and
-//! again whenever no learner could serve a request. The nearest learner that has caught up is tried
-//! first.
+//! module first *locates* the learners: it discovers the members, requests each learner's status,
+//! and ranks the learners. It does so at the start, and again whenever no learner could serve a
+//! request. The nearest learner that has caught up is tried first.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -32,23 +32,26 @@ pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_silent: bool,
-    /// How far it has applied the slots that the transfer needs, unless it suspects divergence.
+    /// The learner's applied slot, capped at the slot that the transfer needs, so that all learners
+    /// that have caught up rank alike. `None` if the learner is silent or suspects divergence.
     reached: Reverse<Option<Slot>>,
     is_avoided: bool,
-    /// A corrupt learner may fail halfway, and a backup into a stream can't start again.
+    /// Whether the learner has a corrupt file. Such a learner may fail halfway through, and a
+    /// backup that is written to a stream can't start over.
     is_corrupt: bool,
-    /// All are asked at once, so the nearest answers first.
+    /// When the learner's status arrived. All learners are asked at once, so the nearest answers
+    /// first.
     answered_at: Option<Instant>,
 }
 
 /// The learners from which a transfer fetches.
 #[derive(Debug)]
 pub(crate) struct Source {
-    /// The cluster with the members that were discovered last, and its id.
+    /// The cluster, with the members that were discovered last.
     cluster: ScopedCluster,
     found_id: Option<ClusterId>,
     has_observers: bool,
-    /// Whether it asks the learners about corruption, and tries the intact ones first.
+    /// Whether to ask the learners about corrupt files, and try the intact learners first.
     prefers_intact: bool,
     /// Each learner's status, if it has answered.
     statuses: BTreeMap<LearnerId, Option<LearnerStatus>>,
@@ -88,8 +91,9 @@ impl Source {
         Source { prefers_intact: true, ..self.with_observers() }
     }
 
-    /// Takes over members that were discovered elsewhere, if they are newer. A source looks for
-    /// members only after a failure, when all that it knows may be gone.
+    /// Adopts members that the caller has discovered, if they are newer. `Source` itself repeats
+    /// the discovery only after a failure. By then, all members that it knows may have been
+    /// replaced, and it would have nobody to ask.
     pub(crate) fn learn_members(&mut self, cluster: &ScopedCluster) {
         if cluster.members > self.cluster.members {
             self.cluster = cluster.clone();
@@ -172,8 +176,8 @@ impl Source {
         replies.err().is_some_and(|replies| replies.values().all(Result::is_ok))
     }
 
-    /// The stage and lineage from the first located learner that answers and has applied
-    /// `min_slot`.
+    /// Asks the learners whether the cluster is new, loading or serving, and for its lineage.
+    /// Returns the first reply from a learner that has applied `min_slot`.
     pub(crate) async fn freshness(&self, min_slot: Slot) -> Option<Freshness> {
         let ask = |learner: &LearnerId| {
             let learner = NodeId::from(*learner);
@@ -252,7 +256,7 @@ impl Source {
         })
     }
 
-    /// Whether `learner` has said that it will serve the last request later.
+    /// Whether `learner` has reported that it will serve the last request later.
     pub(crate) fn has_deferred(&self, learner: LearnerId) -> bool {
         self.fetcher.notice(learner).is_some() && !self.is_unreadable(learner)
     }
@@ -262,7 +266,8 @@ impl Source {
         self.fetcher.notice(learner).is_some_and(|notice| notice.name == StallReport::UNREADABLE)
     }
 
-    /// Why `learner` can't serve requests, as far as its status or its notice shows.
+    /// Why `learner` can't serve requests, according to its response to the last request or else
+    /// its status.
     pub(crate) fn obstacle(&self, learner: LearnerId) -> Option<&str> {
         self.fetcher.notice(learner).map(|notice| notice.reason.as_str()).or(
             match self.statuses.get(&learner) {

@@ -1,6 +1,11 @@
-//! Implements `synod admin upgrade`, which raises the cluster version in the two steps that
-//! [`ClusterVersion`] describes. Both steps are idempotent, so an interrupted upgrade can simply be
-//! run again.
+//! Implements `synod admin upgrade`, which raises the [`ClusterVersion`] in two steps:
+//!
+//! 1. *Fence*: the acceptors are sent the new version. From then on, processes refuse peers whose
+//!    release is too old for it.
+//! 2. *Apply*: the leader writes the version into a slot, which makes it part of the replicated
+//!    state.
+//!
+//! Both steps are idempotent, so an interrupted upgrade can simply be run again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -71,8 +76,9 @@ pub async fn upgrade(
         });
     } else {
         report("every member supports the new cluster version");
-        // An empty transaction shows that the cluster works. At cluster version 1, its slot also
-        // clears the tables of lease owners, which an older release may have left incomplete.
+        // Commit an empty transaction, to check that the cluster accepts writes. At cluster version
+        // 1, this also makes the learners clear their records of who owns each lease. An older
+        // release may have left those records incomplete, and higher versions depend on them.
         client.txn(Txn::new()).await.map_err(UpgradeError::Unavailable)?;
         fence(cluster, version).await?;
         report("the acceptors refuse older releases");
@@ -99,8 +105,8 @@ async fn fence(cluster: &ScopedCluster, version: ClusterVersion) -> Result<(), U
     answer.map_err(|error| UpgradeError::Unfinished(format!("no acceptor has taken the version ({error})")))
 }
 
-/// Retries a write until it lands in a slot of the new version. Retries are needed because the
-/// leader learns the version shortly after the acceptors.
+/// Sends a command that succeeds only in a slot of the new version. The command is retried, because
+/// the leader learns the version slightly later than the acceptors.
 async fn confirm(client: &Client, version: ClusterVersion, timeout: Duration) -> Result<(), UpgradeError> {
     let deadline = Instant::now() + timeout;
     loop {
@@ -113,8 +119,8 @@ async fn confirm(client: &Client, version: ClusterVersion, timeout: Duration) ->
     }
 }
 
-/// Waits until these members have the version on disk, so that older releases refuse their data
-/// directories.
+/// Waits until these members have the version on disk. From then on, an older release refuses to
+/// start on their data directories.
 async fn wait_until_durable(
     cluster: &ScopedCluster,
     members: BTreeSet<NodeId>,

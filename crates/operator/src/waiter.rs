@@ -31,14 +31,15 @@ impl Waiter {
         Waiter { progress_at: now, give_up_at: now + STALL_TIMEOUT, failures: 0, reported: None }
     }
 
-    /// Records that a step has succeeded, and reports the recovery if the wait was reported.
+    /// Records that a step has succeeded. If the wait was reported, also reports that it is over.
     pub(crate) fn on_progress(&mut self, mut report: impl FnMut(&str)) {
         if std::mem::replace(self, Waiter::new()).reported.is_some() {
             report("it works again");
         }
     }
 
-    /// Postpones the deadline, because the cluster is making progress towards what the task needs.
+    /// Postpones the deadline. Call this when the cluster is making progress towards what the task
+    /// needs, for example while a learner is catching up.
     pub(crate) fn extend(&mut self) {
         self.give_up_at = Instant::now() + STALL_TIMEOUT;
     }

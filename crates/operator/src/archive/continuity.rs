@@ -1,14 +1,17 @@
-//! Lets the archiver verify that the cluster still has the history that the archive holds (I23: an
-//! archive holds a single history).
+//! Stops the archiver from appending to an archive after the cluster was rolled back. The archive
+//! would then mix two histories, which rule I23 of the specification forbids.
 //!
-//! If all hosts are reverted to an earlier disk image, the cluster keeps its ID, and reuses slots
-//! and revisions. So slot and revision numbers can show that a page doesn't continue the archive,
-//! but only a comparison of content can show that it does.
+//! An archive consists of *bases* (full backups) and *pages*. A page is a block of consecutive
+//! *entries*, and an entry is one change to a key, a lease, a user or a role.
 //!
-//! As in Raft's log matching, a match of the archive's last entry implies a match of all earlier
-//! entries: the entry has its slot's time in microseconds, which a second history won't repeat. A
-//! revert breaks all connections, so the entry is compared after each new connection. If the
-//! archive or the learners lack the entry, the keys, leases and users are compared instead.
+//! If all hosts are reverted to an earlier disk image, the cluster keeps its ID, and reuses slot
+//! and revision numbers for new writes. So matching numbers don't prove that a page continues the
+//! archive. The content must be compared too.
+//!
+//! It is enough to compare the archive's last entry with the cluster's, as in Raft's log matching.
+//! An entry includes the time of its slot in microseconds, which a second history won't repeat. A
+//! revert breaks all connections, so the comparison is repeated after each new connection. If the
+//! archive or the learners lack that entry, the keys, leases and users are compared instead.
 
 use std::path::PathBuf;
 
@@ -44,7 +47,8 @@ enum Difference {
 /// cancel-safe.
 pub(super) struct Continuity<'a> {
     archiver: &'a Archiver<'a>,
-    /// The archive's last page with entries, unless a gap follows it.
+    /// The archive's last page that has entries. `None` if there is no such page, or if the archive
+    /// has a gap after it.
     last_changes: Option<Page>,
     /// How many connections to learners had been opened when the content was last compared.
     compared_connections: u64,
@@ -77,14 +81,14 @@ impl<'a> Continuity<'a> {
         self.last_changes = Some(page.clone());
     }
 
-    /// Records that the learners behind the open connections have the archive's history.
+    /// Records that the currently connected learners have the same history as the archive. The
+    /// content isn't compared again until a new connection is opened.
     pub(super) fn trust(&mut self, learners: &Source) {
         self.compared_connections = learners.connections();
     }
 
-    /// Checks that the cluster's log doesn't end before the archive. `newest` is the slot of a
-    /// linearizable read, so it covers every slot that was ever chosen (S10: a read sees every
-    /// acknowledged write).
+    /// Fails if the cluster's log ends before the archive does. `newest` must be the slot of a
+    /// linearizable read, so that a lagging learner isn't mistaken for a rolled-back cluster.
     pub(super) fn check_end(&self, newest: Slot) -> Result<(), ArchiveError> {
         if (newest.next(), 0) < self.archiver.reached.get().spot {
             return Err(self.refuse(&Difference::Shorter(newest)));
@@ -108,7 +112,8 @@ impl<'a> Continuity<'a> {
         Ok(())
     }
 
-    /// Checks the cluster's keys before a base is added that no archived changes lead up to.
+    /// Compares the cluster's keys with the archive's. Call this before adding a base that follows
+    /// a gap, because no page connects that base with the archive's end.
     pub(super) async fn check_gap(&mut self) -> Result<(), ArchiveError> {
         self.last_changes = None;
         self.check_keys().await.map(drop)
@@ -141,8 +146,11 @@ impl<'a> Continuity<'a> {
         }
     }
 
-    /// Compares the keys at the archive's end. Then replays the cluster's later pages on top of the
-    /// archive, and compares the resulting leases, users and roles with the cluster's.
+    /// Compares the archive's last state with the cluster's.
+    ///
+    /// The keys are compared at the archive's last revision. The cluster can't serve older leases,
+    /// users and roles. So the archive's copy of those is first brought up to date, by replaying
+    /// the cluster's later pages.
     async fn check_state(&self, learners: &mut Source) -> Result<(), ArchiveError> {
         let Some(replay) = self.check_keys().await? else { return Ok(()) };
         let state = async {
@@ -157,11 +165,13 @@ impl<'a> Continuity<'a> {
         let mut from = replay.reached.spot;
         let mut replay = replay.up_to_slot(state.slot);
         while from < end {
-            // The history stream will run into the same gap, and report it.
+            // The learners have discarded these changes, so give up the comparison. The archiver
+            // will find the same gap when it fetches the changes, and report it.
             let Some(page) = fetch(from, end, learners).await? else { return Ok(()) };
             from = page.head.to.spot;
             replay.push_page(page).map_err(|_| self.refuse(&Difference::LeasesOrRights))?;
-            // Discard the changed keys, which would only fill the memory.
+            // Only leases, users and roles are compared here, so drop the changed keys to save
+            // memory.
             replay.merge_records(None);
         }
 
@@ -172,16 +182,18 @@ impl<'a> Continuity<'a> {
         }
     }
 
-    /// Compares the keys at the archive's end with the cluster's. Returns the archive's last state
-    /// without its keys, or `None` if the archive has no base or can't be read.
+    /// Fails if the keys at the archive's end differ from the cluster's. Otherwise returns the
+    /// archive's last leases, users and roles, or `None` if the archive has no base or can't be
+    /// read.
     async fn check_keys(&self) -> Result<Option<Replay>, ArchiveError> {
         match last_moment::with_same_keys(&self.archiver.settings.directory, self.archiver.client).await {
             Ok(Some(rest)) => Ok(Some(rest)),
             Ok(None) => Err(self.refuse(&Difference::Keys)),
             Err(CompareError::Archive(ArchiveError::NoBase)) => Ok(None),
             Err(CompareError::Cluster(error)) => Err(error.into()),
-            // Continue without the comparison. No restore can replay across the unreadable part
-            // anyway, and the next base needs the changes that lead up to it.
+            // Keep archiving without the comparison. That is harmless, because no restore can
+            // replay past the unreadable part. Stopping would block the next base, which is added
+            // only after the changes before it are archived.
             Err(error @ (CompareError::Archive(_) | CompareError::Base(_))) => {
                 (self.archiver.report)(&format!("can't compare the archive's end with the cluster: {error}"));
                 Ok(None)
@@ -199,8 +211,9 @@ impl<'a> Continuity<'a> {
     }
 }
 
-/// Fetches a page that has the cluster's first entry at or after `from`, or that shows that there
-/// is no entry up to `end`. Returns `None` if the learners have discarded that part of the history.
+/// Fetches the page that begins at `from`. An empty page is accepted only if it reaches `end`,
+/// which proves that there is no entry in between. Returns `None` if the learners have discarded
+/// that part of the history.
 async fn fetch(
     from: EntryOffset,
     end: EntryOffset,

@@ -1,9 +1,14 @@
-//! The archiver's main task: streams pages of history from the learners, and appends them to the
-//! archive's open file.
+//! The archiver's main task: fetches the cluster's changes from the learners, and appends them to
+//! the archive.
 //!
-//! While no key changes, an occasional empty page serves as a heartbeat: it records up to which
-//! time the archive is complete. The time at a page's end comes from the archiver's clock, so it
-//! also exposes a leader whose clock is wrong.
+//! An archive consists of *bases* (full backups) and files of *pages* (blocks of consecutive
+//! changes). Pages are appended to one *open* file. When that file is large or old enough, it is
+//! *finished*: it is renamed, and never changes again. If the operator has given a `--carry`
+//! command, another task then *ships* (copies) the file elsewhere.
+//!
+//! While no key changes, an empty page is appended now and then as a heartbeat. It records the time
+//! up to which the archive is complete. That time comes from the archiver's clock, so a restore can
+//! use it to detect that a leader's clock was wrong.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -28,12 +33,15 @@ use crate::source::Source;
 
 /// The size in bytes at which a file is finished.
 const FILE_BYTES: Cap<u64> = Cap::size(16 << 20, 100..=2_000);
-/// Maximum time between two heartbeat pages. They are more frequent soon after a change.
+/// The maximum time between two heartbeat pages. The interval starts short after a change, and
+/// grows while the cluster is idle.
 const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// How long to wait for an unreachable learner if the others no longer have the next changes.
+/// How long to wait for the remaining learners once some learner has reported that it discarded the
+/// next changes. After this time, the archive continues with a gap.
 const ABSENT_LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a stopping archiver waits for a keyless snapshot before it fetches the last changes.
+/// At shutdown, how long to wait for a last keyless snapshot (a learner's state without its keys,
+/// which disaster recovery uses).
 const LAST_STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The file to which pages are appended.
@@ -42,7 +50,7 @@ struct OpenFile {
     /// The position in the history at which the file's first page begins.
     from: EntryOffset,
     bytes: u64,
-    /// When the file got its first change.
+    /// When the first page with changes was written to the file.
     since: Option<Instant>,
 }
 
@@ -60,7 +68,8 @@ pub(super) struct HistoryStream<'a> {
     written_at: Instant,
     /// When the last page with changes was written.
     changed_at: Instant,
-    /// Since when some learners, but not all, have reported that they discarded the next changes.
+    /// When a learner first reported that it has discarded the next changes. It is set only while
+    /// the archiver waits for the other learners, which may still have those changes.
     compacted_since: Option<Instant>,
 }
 
@@ -119,7 +128,8 @@ impl<'a> HistoryStream<'a> {
             let _ = timeout(if is_last { LAST_STATE_TIMEOUT } else { Duration::MAX }, fetch).await;
         }
 
-        // Even without a quorum, the history that learners have is worth saving.
+        // A failure of the linearizable read isn't returned yet. Even without a quorum, the changes
+        // that the learners already have should be archived.
         let requested_us = now_us();
         let newest = archiver.linearizable_slot().await;
         if let Ok(newest) = newest {
@@ -155,16 +165,17 @@ impl<'a> HistoryStream<'a> {
             };
             self.compacted_since = None;
 
-            // The base was downloaded a moment ago. Comparing its keys with the cluster's would
-            // only download them again.
+            // Skip the check that the cluster still has the archive's history. The base was
+            // downloaded from the cluster a moment ago, and the check would download all keys
+            // again.
             if has_new_base {
                 self.continuity.trust(&self.learners);
                 has_new_base = false;
             }
             self.continuity.check_page(&page, &mut self.learners).await?;
 
-            // If the page has caught up, the archive is complete up to the start of the
-            // linearizable read.
+            // If the page reaches the slot of the linearizable read, the archive has every write
+            // that was acknowledged before that read began. Record this time at the page's end.
             if is_caught_up(&page) {
                 page.head.to.time_us = page.head.to.time_us.max(requested_us);
             }
@@ -180,7 +191,8 @@ impl<'a> HistoryStream<'a> {
                 self.append(&page)?;
             }
 
-            // The changes have reached a downloaded base, so the retention task may add that base.
+            // The retention task waits with a downloaded base until the archived changes reach that
+            // base's position. Once they do, let the task add the base.
             if unlinked_base.is_some_and(|base| base <= page.head.to.spot)
                 && archiver.unlinked_base.get() == unlinked_base
             {
@@ -202,8 +214,8 @@ impl<'a> HistoryStream<'a> {
         Ok(())
     }
 
-    /// Takes a base that no archived changes lead up to: the archive's first base, or the first
-    /// after a gap.
+    /// Downloads and adds a base that doesn't continue any archived changes: either the archive's
+    /// first base, or the first base after a gap.
     async fn begin_with_base(&mut self) -> Result<(), ArchiveError> {
         self.finish_file()?;
         self.open = None;
@@ -215,8 +227,9 @@ impl<'a> HistoryStream<'a> {
         Ok(())
     }
 
-    /// The position of a new base that is waiting to be shipped. The file with the changes that
-    /// lead up to the base should be finished and shipped first.
+    /// The position of the newest base, if shipping is on and the changes before that base aren't
+    /// all in finished files yet. Those changes should be shipped before the base, so the open file
+    /// is finished as soon as it reaches this position.
     fn base_to_ship(&self) -> Option<EntryOffset> {
         let (base, _) = self.archiver.last_base.get().filter(|_| self.archiver.settings.carry.is_some())?;
         let from = self.open.as_ref().map_or(self.archiver.reached.get().spot, |open| open.from);

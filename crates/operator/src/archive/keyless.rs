@@ -1,11 +1,15 @@
-//! Fetches and stores keyless snapshots, which hold the part of the state that an archive's changes
-//! lack: sessions, lease renewals and owners, the storage quota, the cluster version and the state
-//! hash. With this data, a disaster recovery executes the votes after the archive's end exactly as
-//! the learners did (I25: only chosen values count as certain).
+//! Fetches *keyless snapshots*, and stores them in an archive. A keyless snapshot is a learner's
+//! state without the keys.
 //!
-//! The archiver fetches a keyless snapshot about once a second. When the archived changes have
-//! reached the snapshot's slot, the archiver replaces the `.state` file beside the open file. A
-//! restore needs none of these files.
+//! An archive's changes lack some parts of the state: sessions, lease renewals, lease owners, the
+//! storage quota, the cluster version and the state hash. An ordinary restore doesn't need them.
+//! But a disaster recovery goes on past the archive's end, by executing the commands in the
+//! surviving acceptors' votes. It needs those parts to get exactly the same results as the learners
+//! did.
+//!
+//! The archiver fetches a keyless snapshot about once a second, and holds it until the archived
+//! changes have reached the snapshot's slot. Then it saves the snapshot as a `.state` file, beside
+//! the file to which it appends the changes.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
@@ -26,8 +30,8 @@ use crate::scoped_cluster::ScopedCluster;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Large snapshots are fetched less often, so that they use at most this many bytes per second.
 const BYTES_PER_S: u32 = 64 << 10;
-/// The time between two fetches is at least this many times the duration of a fetch, so that a slow
-/// link stays available for the changes.
+/// The time between two fetches is at least the duration of a fetch multiplied by this factor. On a
+/// slow link, that leaves most of the bandwidth for archiving the changes.
 const PAUSE_FACTOR: u32 = 10;
 
 /// A verified snapshot of a learner's state without the keys.
@@ -88,8 +92,8 @@ impl KeylessFetcher {
         Instant::now() >= self.due_at
     }
 
-    /// Requests a snapshot from `learner`. Failures are ignored, because a missing snapshot only
-    /// makes a recovery less certain. Cancel-safe.
+    /// Requests a snapshot from `learner`. Failures are ignored: without the snapshot, a disaster
+    /// recovery still works, but can vouch for less of its result. Cancel-safe.
     pub(super) async fn fetch(&mut self, cluster: &ScopedCluster, id: ClusterId, learner: LearnerId) {
         let began = Instant::now();
         let state = self.request(cluster, id, learner).await.and_then(KeylessState::verify);
@@ -135,7 +139,8 @@ impl KeylessFetcher {
         Some(chunks)
     }
 
-    /// Writes the last snapshot to `path`, if the archive has all slots before `next`.
+    /// Writes the last snapshot to `path`, but only if the archived changes have reached the
+    /// snapshot's slot. `next` is the first slot that the archive doesn't have completely.
     pub(super) fn save(&mut self, next: Slot, path: &Path) -> io::Result<()> {
         let Some(state) = self.unsaved.take_if(|state| state.slot < next) else { return Ok(()) };
         state.write(path)?;

@@ -1,9 +1,9 @@
-//! Compares the last state in an archive with the cluster's state, to detect that the cluster was
-//! rolled back (I23: an archive holds a single history).
+//! Compares the last state in an archive with the cluster's state. A difference shows that the
+//! cluster was rolled back, so its changes must not be appended to this archive.
 //!
-//! The cluster can serve its keys at an earlier revision, but only its current leases and users. So
-//! the keys are compared at the archive's last revision. Leases and users are compared after the
-//! cluster's later pages have been replayed on top of the archive.
+//! The cluster can serve its keys at an earlier revision, so the keys are compared at the archive's
+//! last revision. But the cluster has only its current leases and users. To compare those, the
+//! caller first replays the cluster's later changes on top of the archive's state.
 
 use std::fs::File;
 use std::path::Path;
@@ -41,7 +41,8 @@ pub(super) async fn with_same_keys(
     let reader = Reader::of_file(base)?.with_replay(Some(replay));
     let mut archived = ArchivedKeys { reader, chunk: Vec::new().into_iter() };
 
-    // If that revision is compacted, the keys that haven't changed since can still be compared.
+    // If the cluster has compacted that revision, list its current keys instead, and compare only
+    // the keys that haven't changed since.
     let all = || client.list(KeyRange::all());
     let (mut list, is_complete) = match all().at(revision).limit(1).next().await {
         Ok(_) => (all().at(revision), true),

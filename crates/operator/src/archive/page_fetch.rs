@@ -1,4 +1,5 @@
-//! The request with which the archiver fetches one page of a learner's history.
+//! The request with which the archiver fetches one page (a block of consecutive changes) from a
+//! learner's history.
 
 use synod_protocol::message::{HistoryReply, HistoryRequest, Message, ToClient, ToLearner};
 use synod_store::history::{EntryOffset, Page, PageHeader};
@@ -19,7 +20,8 @@ impl ChunkRequest for PageFetch {
     async fn send(&mut self, learner: &mut Pipeline) -> Result<HistoryReply, RpcError> {
         let message = |request| Message::Learner(ToLearner::Recall(request));
         let request = message(HistoryRequest::Page { from: self.from });
-        // An empty page in reply to an earlier request doesn't show that there are no changes now.
+        // Use the reply to an earlier, pipelined request only if it has changes. An empty page may
+        // be outdated, so the request is then sent again.
         let is_wanted = |reply: &ToClient| {
             let ToClient::Recalled(HistoryReply::Page(bytes)) = reply else { return false };
             bytes.len() > PageHeader::BYTES

@@ -1,5 +1,8 @@
 //! Point-in-time recovery from an archive, and verification of a whole archive. Neither needs a
 //! cluster or writes a file.
+//!
+//! An archive consists of *bases* (full backups) and *pages* (blocks of consecutive changes). A
+//! recovery picks a base, and replays the later pages up to the target.
 
 use std::fs::File;
 use std::io;
@@ -35,9 +38,10 @@ pub fn recover_to(directory: &Path, until: RecoveryTarget) -> Result<(File, Repl
             }),
         RecoveryTarget::Time(time_us) => {
             let is_earlier = |base: &HistoryPosition| base.time_us <= time_us;
-            // The scan can skip the history before a base if two clocks place the base before the
-            // target: the archiver's clock, which dated the base, and the leader's clock, which
-            // dated a later entry.
+            // To save time, scan only from the last base that is dated before the target. That date
+            // comes from the archiver's clock, which may have been wrong. So trust it only if the
+            // leader's clock agrees, by dating some change after that base no later than the
+            // target. Otherwise, scan again from the first base.
             let start = last_base(&is_earlier).map_or(*first, |(base, _)| *base);
             let mut timeline = scan(&files, start, time_us);
             if !timeline.has_earlier_entry() && start != *first {
@@ -81,8 +85,9 @@ pub fn salvage(
     Err(ArchiveError::NoBase)
 }
 
-/// Returns the newest keyless snapshot whose slot lies after the base at `base_slot` and not after
-/// `end`. Also returns the changes from that base up to the snapshot's slot.
+/// Returns the newest saved keyless snapshot (a learner's state without its keys) whose slot is
+/// above `base_slot` and at most `end`. Also returns the changes from the base at `base_slot` up to
+/// the snapshot's slot.
 pub fn exact_moment(directory: &Path, base_slot: Slot, end: Slot) -> Option<(KeylessState, Replay)> {
     let files = Files::list(directory, None).ok()?;
     let base = files.bases.iter().rfind(|(base, _)| base.spot.0 == base_slot.next())?;
@@ -95,7 +100,7 @@ pub fn exact_moment(directory: &Path, base_slot: Slot, end: Slot) -> Option<(Key
     replay.has_reached_target().ok()?.then_some((state, replay))
 }
 
-/// Searches all changes from `base` on for the time `time_us`.
+/// Scans all changes from `base` on, to find where the time `time_us` lies among them.
 fn scan(files: &Files, base: HistoryPosition, time_us: u64) -> Timeline {
     let mut timeline = Timeline::new(time_us);
     for (_, path) in &files.changes[files.first_after(base)..] {
@@ -130,7 +135,7 @@ fn begin_replay(base: HistoryPosition, path: &Path, until: RecoveryTarget) -> Re
     let unusable = |error| ArchiveError::Base(path.into(), error);
     let mut reader = Reader::open(path).map_err(unusable)?;
 
-    // Leases, users and roles precede the first key, so read up to that key.
+    // Read up to the first key, because a backup has its leases, users and roles before the keys.
     while reader.records().map_err(unusable)?.is_some_and(|records| records.is_empty()) {}
     Ok(Replay::new(HistoryPosition { time_us: 0, ..base }, reader.leases(), reader.rights().clone(), until))
 }
@@ -192,9 +197,9 @@ pub fn verify(directory: &Path) -> Result<Vec<RecoveryWindow>, ArchiveError> {
     Ok(windows)
 }
 
-/// Whether a part that begins at `from` overlaps or continues a part that ends at `end`. Equal
-/// slots aren't enough, because an archiver of an earlier release may have followed a cluster
-/// through a rollback.
+/// Whether a part that begins at `from` overlaps or continues a part that ends at `end`. If the
+/// parts meet at the same position, their revisions must match too. An archiver of an earlier
+/// release may have kept appending after the cluster was rolled back.
 fn is_continued(end: HistoryPosition, from: HistoryPosition) -> bool {
     from.spot < end.spot || (from.spot == end.spot && from.revision == end.revision)
 }

@@ -1,6 +1,8 @@
-//! The archiver's housekeeping: takes new base backups, ships finished files elsewhere with the
-//! `--carry` command, and removes expired files. A file is never removed while it waits to be
-//! shipped.
+//! The archiver's housekeeping, which has three jobs:
+//!
+//! - It takes new *bases* (full backups).
+//! - It *ships* finished files: it runs the operator's `--carry` command to copy them elsewhere.
+//! - It removes expired files, but never a file that still waits to be shipped.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,16 +19,16 @@ use super::{ArchiveError, Archiver, POLL_INTERVAL, now_us};
 use crate::backup::{Download, Target, sync_directory};
 use crate::source::Source;
 
-/// The subdirectory for receipts. A receipt is an empty file with the name of a file that was
-/// shipped.
+/// The subdirectory for receipts. When a file has been shipped, an empty file with the same name is
+/// created here as its receipt.
 const CARRIED: &str = "carried";
-/// A new base is due after this many bytes of changes, or after the size of the last base if that
-/// is larger. The limit exists because a restore may have to hold the changes in memory.
+/// A new base is due when the changes since the last base exceed both this many bytes and the size
+/// of that base. The limit exists because a restore may have to hold the changes in memory.
 const CHANGES_BYTES: u64 = 1 << 30;
 /// Time between two progress reports while a base is downloaded.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest time for which the shipping of a new base is delayed, so that the changes that lead
-/// up to the base are shipped first.
+/// The longest time for which a new base is held back, so that the changes before it can be shipped
+/// first.
 const SHIPPING_DELAY: Duration = Duration::from_secs(10);
 
 /// A base that is completely downloaded, but not yet part of the archive. Dropping it removes its
@@ -80,21 +82,22 @@ impl Archiver<'_> {
         Ok(base.position())
     }
 
-    /// Removes the files that the retention period doesn't need, and takes a new base if one is
-    /// due.
+    /// Removes the files that aren't needed to restore any moment of the retention period. Then
+    /// takes a new base if one is due.
     pub(super) async fn enforce_retention(&self) -> Result<(), ArchiveError> {
         self.remove_expired()?;
         if !self.is_base_due()? {
             return Ok(());
         }
 
-        // The base is known to belong to the archive's history only once the archived changes have
-        // reached its position.
+        // The cluster may have been rolled back, so the base may belong to another history. Wait
+        // until the task that archives the changes has reached the base's position, which rules
+        // that out. That task then clears `unlinked_base`.
         let base = self.download_base().await?;
         self.unlinked_base.set(Some(base.position().spot));
         while self.unlinked_base.get().is_some() {
             sleep(POLL_INTERVAL).await;
-            // The history stream may need free disk space before it can get there.
+            // Keep removing expired files, because that task may need free disk space.
             self.remove_expired()?;
         }
         self.add_base(base).map(drop)
@@ -107,8 +110,8 @@ impl Archiver<'_> {
             self.remove_before(&files, needed)?;
         }
 
-        // A recovery needs only the newest `.state` file, or the previous one if the newest is
-        // corrupt.
+        // Keep only the two newest `.state` files (snapshots without keys). A disaster recovery
+        // uses the newest, or the previous one if the newest is corrupt.
         let outdated = files.states.iter().rev().skip(2).map(|(_, path)| path);
         for path in outdated.filter(|path| !self.awaits_shipping(path)) {
             fs::remove_file(path).map_err(failed(path))?;
@@ -155,7 +158,8 @@ impl Archiver<'_> {
         let Some(command) = &self.settings.carry else { return Ok(()) };
         let Files { bases, changes, states } = self.files()?;
 
-        // A new base waits briefly for the changes that lead up to it.
+        // Hold back a new base for a short time, until the changes before it are in a finished file
+        // and can be shipped first.
         let is_early = |base: &HistoryPosition| {
             self.last_base.get().is_some_and(|(spot, at)| spot == base.spot && at.elapsed() < SHIPPING_DELAY)
                 && changes.last().is_some_and(|(from, path)| {
@@ -168,7 +172,8 @@ impl Archiver<'_> {
         all.sort_by_key(|(spot, _)| *spot);
         let all = all.into_iter().map(|(_, path)| path);
 
-        // A file may have been shipped and removed while the command ran for the file before it.
+        // Check each file just before its turn. It may have been shipped and removed while the
+        // command ran for an earlier file.
         for path in all.filter(|path| self.awaits_shipping(path) && path.exists()) {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let mut shell = Command::new("sh");

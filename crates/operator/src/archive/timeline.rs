@@ -1,15 +1,19 @@
-//! Finds the position in an archive that corresponds to a target time, although clocks may have
-//! been wrong (I23: every moment in an archive can be restored).
+//! Finds the position in an archive that corresponds to the target time of a restore, although
+//! clocks may have been wrong.
 //!
-//! Each entry has a timestamp from its leader's clock, and each page ends with a timestamp from the
-//! archiver's clock. A target is accepted on two conditions. All entries with timestamps up to the
-//! target must precede all entries with later timestamps. And no other timestamp may contradict the
-//! two entries next to the target. Otherwise it is unknown which clock was right, and the target is
-//! refused. For example, if three entries have the times 10:00, 10:20 and 10:10, the target 10:15
-//! is refused.
+//! An archive has timestamps from two sources. Each entry (one change) is dated by the leader's
+//! clock. The end of each page (a block of entries) is dated by the archiver's clock.
 //!
-//! A target that equals the timestamp of a slot, as `synod log` prints it, always selects that
-//! slot.
+//! If the timestamps contradict each other around the target, it is unknown which clock was right,
+//! so the target is refused. That happens in three cases:
+//!
+//! - An entry dated up to the target comes after an entry dated later than the target. For example,
+//!   entries dated 10:00, 10:20 and 10:10 make the target 10:15 ambiguous.
+//! - The last entry before the target comes after a clearly higher timestamp.
+//! - The first entry after the target is followed by a clearly lower timestamp.
+//!
+//! One kind of target is never refused: the exact timestamp of a slot, as `synod log` prints it,
+//! always selects that slot.
 
 use synod_protocol::{Revision, Slot};
 use synod_store::history::{EntryOffset, HistoryPosition, Page};
@@ -44,16 +48,17 @@ pub(super) struct Timeline {
     target_us: u64,
     /// The last slot whose timestamp equals the target.
     exact: Option<Slot>,
-    /// The highest timestamp so far, and the revision just before that timestamp.
+    /// The highest timestamp so far, and the revision at the position that has this timestamp.
     highest: (u64, Revision),
     /// Whether any entry has a timestamp at or before the target.
     has_earlier_entry: bool,
-    /// Set if the last entry at or before the target is contradicted by a higher timestamp earlier
-    /// in the history. It is the revision just before that higher timestamp.
+    /// The revision at which the ambiguous range may begin. It is set if a clearly higher timestamp
+    /// precedes the last entry that is dated up to the target.
     ambiguous_from: Option<Revision>,
     /// The position before the first entry that is later than the target.
     first_later: Option<HistoryPosition>,
-    /// Set if clocks contradict each other. It is the last revision that may lie before the target.
+    /// The revision at which the ambiguous range ends. `None` if the clocks don't contradict each
+    /// other.
     ambiguous_up_to: Option<Revision>,
 }
 

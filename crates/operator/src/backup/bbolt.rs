@@ -25,8 +25,8 @@ const BUCKET_HEADER_BYTES: usize = 16;
 const META_BYTES: usize = 56;
 const BRANCH_PAGE: u64 = 0x01;
 const LEAF_PAGE: u64 = 0x02;
-/// Limit on the total size of the pages on one path. A leaf has up to four values, of at most 10
-/// MiB each in etcd.
+/// Limit on the total size of the pages on one path from the root to a leaf. That is ample for a
+/// valid file: a leaf with large values holds at most four, and etcd allows 10 MiB for each.
 const MAX_PATH_BYTES: u64 = 256 << 20;
 /// Limit on a tree's depth. No valid tree reaches it, because each branch has at least two
 /// children.
@@ -104,7 +104,7 @@ impl Database {
             |offset| Meta::read(&file, offset).ok_or_else(|| damaged("a meta page is wrong or missing"));
         let first = read(0)?;
         let second = read(first.page_bytes)?;
-        // Commits write the two meta pages in turn.
+        // Commits write the two meta pages in turn, so use the newer one.
         let meta = if second.transaction > first.transaction { second } else { first };
 
         let found = file.metadata()?.len();
@@ -159,7 +159,8 @@ impl Database {
 struct Walk<'a> {
     database: &'a Database,
     visit: &'a mut dyn FnMut(Entry) -> io::Result<()>,
-    /// How many more pages the walk may read. A valid tree contains no page twice.
+    /// How many more pages the walk may read. It starts at the number of pages in the file, because
+    /// a valid tree contains no page twice.
     pages_left: u64,
     path_bytes: u64,
     last_key: Option<Bytes>,
@@ -204,7 +205,7 @@ impl<'a> Walk<'a> {
             return Err(wrong());
         }
 
-        // A cycle of pages uses up this budget.
+        // If pages refer to each other in a cycle, this budget runs out and ends the walk.
         self.pages_left = self.pages_left.checked_sub(count).ok_or_else(wrong)?;
         let mut page = vec![0; bytes as usize];
         file.read_exact_at(&mut page, id * page_bytes)?;

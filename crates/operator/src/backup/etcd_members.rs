@@ -1,4 +1,4 @@
-//! Reads the member list from the database of an etcd, which may be running.
+//! Reads the member list from an etcd member's database file. That etcd may be running.
 
 use std::fs::File;
 use std::io;

@@ -128,7 +128,7 @@ fn grants(name: &str, role: EtcdRole) -> io::Result<Grants> {
             }
         };
 
-        // Copy the key, so that the permission doesn't keep its whole page in memory.
+        // Copy the key, because a slice would keep the whole database page in memory.
         let first = Bytes::copy_from_slice(&key);
         let keys = match &range_end[..] {
             [] => KeyRange::one(first),

@@ -1,9 +1,13 @@
 //! Reads an etcd snapshot, or the database of an etcd member, as if it were a Synod backup.
 //!
 //! etcd stores every change under its revision, whereas a backup has each key once, in key order.
-//! So a pass over all changes builds an index of the last change of each key, and those changes are
-//! then read in key order. If the keys don't all fit in the index, the index keeps the lowest keys,
-//! and another pass continues after them. The index holds no values.
+//! So this reader first scans all changes, and builds an in-memory index from each key to the file
+//! offset of its last change. Then it reads those changes in key order. If the index gets too
+//! large, it keeps only the lowest keys, and a further scan handles the rest.
+//!
+//! A Synod gateway also writes snapshots in etcd's format, and adds a bucket with Synod's own data
+//! (`GatewayFacts`). The operator may have processed a file with `etcdutl snapshot restore`, which
+//! can *bump* (increase) its revision.
 //!
 //! etcd's revisions are one higher than Synod's, because an empty etcd store has revision 1.
 
@@ -33,12 +37,12 @@ const INDEX_BYTES: Cap<usize> = Cap::size(96 << 20, 200..=20_000);
 const INDEX_ENTRY_BYTES: usize = 96;
 /// The approximate size in bytes of the records that are returned together.
 const CHUNK_BYTES: Cap<usize> = Cap::size(1 << 20, 1..=2_000);
-/// A snapshot consists of a database, whose size is a multiple of this, followed by the database's
-/// SHA-256.
+/// A snapshot file is a database followed by its SHA-256. The database's size is a multiple of this
+/// number, so the file's size shows whether the hash is present.
 const SECTOR_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
-/// The highest revision that is accepted. No real store reaches it, and it leaves enough numbers
-/// for any revision bump.
+/// The highest revision that is accepted. No real store reaches it, and the margin lets a restore
+/// bump the revision without overflow.
 const MAX_REVISION: u64 = 1 << 61;
 /// The kind of [`Alarm`] with which etcd reports that its members have different data.
 const CORRUPT: i32 = 2;
@@ -100,26 +104,28 @@ pub(super) struct EtcdState {
     pub(super) is_bumped: bool,
     /// The revision of the last change to a key in the file.
     changed_at: Revision,
-    /// Present if a gateway has written the file, and etcd hasn't run on the file since.
-    /// `facts.rights` is empty, because the users and roles were moved to `self.rights`.
+    /// The data from the gateway's bucket. `None` if no gateway wrote the file, or if etcd has run
+    /// on the file since. `facts.rights` is empty, because the users and roles were moved to
+    /// `self.rights`.
     pub(super) facts: Option<GatewayFacts>,
-    /// The bcrypt hashes of the users whose stored hash in `rights` is a different one.
+    /// The bcrypt hashes from etcd's buckets, for the users whose password is stored in `rights`
+    /// with a different hash. A later snapshot in etcd's format needs them.
     pub(super) etcd_passwords: Vec<EtcdPassword>,
-    /// The raised limit on the size of a value, in bytes, if a gateway has recorded one. Otherwise
-    /// 0.
+    /// The limit on the size of a value in bytes, if the Synod cluster had raised it above the
+    /// configured limit. Otherwise 0.
     pub(super) raised_value_bytes: u64,
 }
 
 impl EtcdState {
-    /// About how many revisions `etcdutl` has added.
+    /// Approximately how many revisions `etcdutl` has added by bumping the revision.
     pub(super) fn bump(&self) -> u64 {
         let before = self.facts.as_ref().map_or(self.changed_at, |facts| facts.revision);
         if self.is_bumped { self.revision.0.saturating_sub(before.0) } else { 0 }
     }
 
-    /// Replaces the users and roles from etcd's buckets with the gateway's copy, `own`. That copy
-    /// has Synod's own password hashes, which etcd's buckets may lack. The bcrypt hashes are kept
-    /// in `etcd_passwords`.
+    /// Replaces the users and roles from etcd's buckets with `own`, the copy in the gateway's
+    /// bucket. That copy has Synod's password hashes, which etcd's buckets may lack. The replaced
+    /// bcrypt hashes are kept in `etcd_passwords`.
     fn use_gateway_users(&mut self, own: Rights) {
         self.rights.roles = own.roles;
         for (name, user) in std::mem::replace(&mut self.rights.users, own.users) {
@@ -131,8 +137,8 @@ impl EtcdState {
             }
         }
 
-        // The only notes so far warn about users without a bcrypt hash, and those users now have
-        // Synod's hash.
+        // Drop the warnings about users without a bcrypt hash, because those users can log in with
+        // Synod's hash. There are no other notes yet.
         self.notes.clear();
     }
 }
@@ -144,7 +150,7 @@ pub(super) struct EtcdSnapshot {
     state: EtcdState,
     /// The keys to return next, each with the location of its last change.
     index: BTreeMap<Box<[u8]>, Location>,
-    /// The lowest key that the next pass has to index, or `None` if no further pass is needed.
+    /// The lowest key that the next scan has to index, or `None` if no further scan is needed.
     next_pass: Option<Box<[u8]>>,
     /// Whether a key was found whose lease doesn't exist. Only the first such key is reported.
     has_dangling_lease: bool,
@@ -204,8 +210,9 @@ impl EtcdSnapshot {
         })?;
         let Some(mut facts) = found else { return Ok(()) };
 
-        // etcd's auth revision counts each change of a user or role, but not `auth enable`. So only
-        // etcd's bucket shows whether authentication is enabled.
+        // The gateway's copy of the users is still valid if etcd's auth revision (`changes`) is
+        // unchanged. But `auth enable` doesn't advance that revision. So whether authentication is
+        // enabled is compared separately, and is always taken from etcd's bucket.
         let own = std::mem::take(&mut facts.rights);
         let has_same_users = own.changes == self.state.rights.changes;
         let has_same_rights = has_same_users && own.login == self.state.rights.login;
@@ -237,16 +244,17 @@ impl EtcdSnapshot {
 
     /// Whether etcd has served from this file since a gateway saved the file at revision `saved`.
     fn has_etcd_run_since(&self, saved: Revision) -> io::Result<bool> {
-        // Leases can change without a new revision, so revisions alone don't answer this. But
-        // etcd's first leader records the cluster version, which `etcdutl` neither writes nor
-        // removes.
+        // Comparing revisions isn't enough, because leases can change without a new revision. So
+        // also look for the `clusterVersion` entry, which etcd writes when it first elects a
+        // leader. `etcdutl` neither writes nor removes that entry.
         let mut has_cluster_version = false;
         self.database.scan("cluster", |entry| {
             has_cluster_version |= entry.key == "clusterVersion";
             Ok(())
         })?;
 
-        // `etcdutl` writes term 1, and every leader has a higher term.
+        // A term above 1 also shows that etcd has elected a leader, because `etcdutl` writes term
+        // 1.
         let state = &self.state;
         let has_other_keys = state.changed_at > saved || state.revision > saved && !state.is_bumped;
         Ok(has_cluster_version || state.term > 1 || has_other_keys)
@@ -293,8 +301,8 @@ impl EtcdSnapshot {
             state.revision = state.revision.max(revision(leading_u64(&entry.key)?)?);
             let location = Location { offset: entry.offset, bytes: entry.value.len() };
             let KeyValue { key, version, .. } = KeyValue::decode(entry.value).map_err(damaged)?;
-            // `etcdutl` bumps the revision by adding an empty change. Synod allows the empty key,
-            // but a real put of that key has a version above 0.
+            // `etcdutl` bumps the revision by adding a change with an empty key and version 0.
+            // Synod allows the empty key too, but a real put always has a version above 0.
             state.is_bumped = key.is_empty() && version == 0;
             if !state.is_bumped {
                 state.changed_at = revision(leading_u64(&entry.key)?)?;
@@ -312,7 +320,7 @@ impl EtcdSnapshot {
                 index_bytes += bytes(&key);
             }
 
-            // The highest keys are left to the next pass.
+            // If the index is too large, leave the highest keys to the next scan.
             while index_bytes > INDEX_BYTES.get() && index.len() > 1 {
                 *next_pass = index.pop_last().map(|(key, _)| key);
                 index_bytes -= next_pass.as_deref().map_or(0, bytes);

@@ -71,8 +71,8 @@ pub struct Unpacked<R>(Packing<R>);
 #[derive(Debug)]
 enum Packing<R> {
     Plain(BufReader<R>),
-    /// [`Reader`] is `UnwindSafe` in the released API. The assertion is sound because the decoder
-    /// shares no state.
+    /// The decoder isn't `UnwindSafe`, but [`Reader`] must be, because its public API promises
+    /// that. The assertion is sound because the decoder shares no state.
     Gzip(AssertUnwindSafe<Box<MultiGzDecoder<BufReader<R>>>>),
 }
 
@@ -165,7 +165,7 @@ impl<R: Read> Reader<R> {
         input.by_ref().take(SIGNATURE_BYTES as u64).read_to_end(&mut start).map_err(BackupError::Io)?;
 
         if is_bbolt(&start) {
-            // A database is read out of order, which a stream does not allow.
+            // bbolt's pages are read out of order, so copy the stream into a file first.
             let snapshot = spool(Cursor::new(start).chain(input)).and_then(EtcdSnapshot::open);
             return Ok(Reader::of(Input::Etcd(snapshot.map_err(BackupError::Io)?.into())));
         }
@@ -191,13 +191,15 @@ impl<R: Read> Reader<R> {
         self.etcd()?.facts.as_ref()
     }
 
-    /// About how many revisions `etcdutl` has added.
+    /// Approximately how many revisions `etcdutl snapshot restore --bump-revision` has added to an
+    /// etcd file.
     pub(crate) fn bump(&self) -> u64 {
         self.etcd().map_or(0, EtcdState::bump)
     }
 
-    /// Treats a member's database as complete, which suppresses the note about writes in etcd's
-    /// WAL. Use this if `etcdutl` has just created the database from a snapshot.
+    /// Suppresses the note that an etcd member's database may lack the last writes, which are only
+    /// in etcd's WAL. Use this if `etcdutl` has just created the database from a snapshot, so that
+    /// the WAL has no writes.
     #[doc(hidden)]
     pub fn assume_empty_wal(&mut self) {
         if let Input::Etcd(snapshot) = &mut self.input {
@@ -205,8 +207,8 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// The bcrypt hashes that accompany Synod's own password hashes. They are known before the
-    /// first record is returned.
+    /// The additional bcrypt hashes of users' passwords, which snapshots in etcd's format need.
+    /// They are known before the first record is returned.
     #[doc(hidden)]
     pub fn etcd_passwords(&self) -> Vec<EtcdPassword> {
         self.etcd().map_or_else(|| self.contents.etcd_passwords(), |state| state.etcd_passwords.clone())
@@ -285,8 +287,8 @@ impl<R: Read> Reader<R> {
         self.facts().map_or(self.contents.quota_bytes(), |facts| facts.quota_bytes)
     }
 
-    /// The raised limit on the size of a value, in bytes, or 0 if the limit wasn't raised. It is
-    /// known before the first record is returned.
+    /// The limit on the size of a value in bytes, if the backup's cluster had raised it above the
+    /// configured limit, and otherwise 0. It is known before the first record is returned.
     #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         let own = self.etcd().map_or(self.contents.raised_value_bytes(), |state| state.raised_value_bytes);
@@ -297,8 +299,8 @@ impl<R: Read> Reader<R> {
     pub fn origin(&self) -> SnapshotOrigin {
         let mut origin = self.contents.origin();
         origin.lacks_sessions |= self.etcd().is_some();
-        // A state with a bumped revision matches no slot of the original cluster, so its origin
-        // doesn't name that cluster.
+        // If `etcdutl` has bumped the revision, the state is no longer one that the original
+        // cluster had at any slot. So don't name that cluster as the origin.
         if let (Some(facts), 0) = (self.facts(), self.bump()) {
             origin.cluster_id = facts.cluster;
             origin.cluster = facts.cluster.map(|id| id.0 as u32);
@@ -312,8 +314,9 @@ impl<R: Read> Reader<R> {
         self.contents.lineage().or_else(|| Lineage::decode(self.facts()?.lineage.as_ref()?))
     }
 
-    /// The ID of the backup's cluster, followed by the ID of the cluster from which that cluster
-    /// was loaded. Unknown IDs are left out. A bumped revision doesn't affect the result.
+    /// Up to two cluster IDs: the cluster that the backup was taken from, and then the cluster from
+    /// which that one was restored or recovered. Unknown IDs are left out. Unlike `origin`, this
+    /// names the cluster even if `etcdutl` has bumped the revision.
     #[doc(hidden)]
     pub fn sources(&self) -> Vec<ClusterId> {
         let own = self.facts().map_or(self.contents.origin().cluster_id, |facts| facts.cluster);
@@ -326,8 +329,8 @@ impl<R: Read> Reader<R> {
         self.contents.is_restored() || self.facts().is_some_and(|facts| facts.lineage.is_some())
     }
 
-    /// The backup's slot, and from cluster version 3 on its time in microseconds since 1970. They
-    /// are known before the first record is returned.
+    /// The backup's slot, and the time of that slot in microseconds since 1970. Backups record the
+    /// time from cluster version 3 on. Both are known before the first record is returned.
     pub fn moment(&self) -> (Slot, Option<u64>) {
         (
             self.contents.applied().or(self.facts().map(|facts| facts.slot)).unwrap_or_default(),

@@ -1,8 +1,8 @@
-//! The requests with which a backup fetches a learner's snapshot chunk by chunk, and the cursor of
-//! that transfer.
+//! Downloads a learner's snapshot chunk by chunk, for a backup. This module builds each request,
+//! checks each reply, and keeps the cursor (the position of the next chunk).
 //!
-//! Any learner that has a snapshot of the same slot can resume the transfer at the cursor. Chunks
-//! of other slots are ignored.
+//! If a learner fails, any other learner with a snapshot of the same slot can resume the transfer
+//! at the cursor. Chunks of other slots are ignored.
 
 use bytes::Bytes;
 use synod_protocol::Slot;

@@ -1,12 +1,17 @@
-//! The whole state at one slot, with its keys as a list: what a gateway's snapshot is made of.
+//! Reads a cluster's whole state as of one slot. A gateway uses this to write a snapshot in etcd's
+//! format.
 //!
-//! Leases and users change without a revision, so no query can read them as they were when a list
-//! began. A learner's snapshot has them before its first key (I10). So that part of one is fetched,
-//! and the keys are listed at its revision. Unlike the rest of the snapshot, a list can be read
-//! without its values, and can go on at another learner.
+//! The state is read in two parts:
 //!
-//! A list that meets a corrupt block stops its learner, whereas a snapshot only fails. So if the
-//! learner has a corrupt file, its whole snapshot is read first, to prove that all records can be.
+//! - The leases and users come from the beginning of a learner's snapshot, which has them before
+//!   its first key. A query wouldn't do: they change without a new revision, so they can't be read
+//!   as of an earlier moment.
+//! - The keys come from a `List` (a paginated range query) at the snapshot's revision. Unlike the
+//!   rest of the snapshot, a list can omit the values, and can continue at another learner.
+//!
+//! A list has one drawback: if it reads a corrupt block, the learner stops, whereas a snapshot
+//! transfer would merely fail. So if the learner has a corrupt file, its whole snapshot is fetched
+//! first, to prove that all records are readable.
 
 use std::collections::BTreeMap;
 
@@ -37,11 +42,12 @@ pub struct StateAtSlot {
     pub leases: BTreeMap<LeaseId, u64>,
     /// Users and roles.
     pub rights: Rights,
-    /// The bcrypt hashes that accompany Synod's own password hashes.
+    /// The additional bcrypt hashes of users' passwords. etcd can't verify Synod's own hashes.
     pub etcd_passwords: Vec<EtcdPassword>,
     /// The storage quota in bytes.
     pub quota_bytes: Option<u64>,
-    /// The raised limit on the size of a value, in bytes, or 0 if the limit wasn't raised.
+    /// The limit on the size of a value in bytes, if it was raised above the configured limit.
+    /// Otherwise 0.
     pub raised_value_bytes: u64,
     /// The source from which the cluster was restored or recovered.
     pub lineage: Option<Lineage>,
@@ -62,7 +68,7 @@ pub enum StateFetchError {
     /// The learner can't read a record, for this reason.
     #[error("its learner is unusable: {0}")]
     Unreadable(String),
-    /// What it has sent is no state.
+    /// The learner has sent an invalid snapshot.
     #[error(transparent)]
     Content(#[from] SnapshotError),
 }
@@ -78,7 +84,8 @@ pub struct StateFetch {
     is_complete: bool,
 }
 
-/// Makes sure that the learner of `client` can read all its records, or else moves the client.
+/// Checks that the learner to which `client` is attached can read all its records. If it can't,
+/// attaches the client to a learner that can, and fails so that the caller tries again.
 async fn avoid_unreadable_records(client: &Client) -> Result<(), StateFetchError> {
     let Some((cluster, attached)) = client.attachment().await else { return Ok(()) };
     let file = ScopedCluster::of(client.cluster());
@@ -89,7 +96,8 @@ async fn avoid_unreadable_records(client: &Client) -> Result<(), StateFetchError
 
     let why = match check(attached).await {
         Err(StateFetchError::Unreadable(why)) => why,
-        // The client fails over by itself, and reports an outage better.
+        // Ignore an unreachable learner. The client will fail over by itself, and it gives a better
+        // error message if the cluster is down.
         Ok(()) | Err(StateFetchError::Rpc(_)) => return Ok(()),
         Err(error) => return Err(error),
     };
@@ -131,23 +139,26 @@ impl StateFetch {
         }
     }
 
-    /// Fixes the slot, and returns the list of its keys too. The learner is asked with the rights
-    /// of this process, whomever `client` acts for.
+    /// Begins the transfer, which determines the slot. Also returns a list of all keys at that
+    /// slot. The snapshot is requested with this process's own permissions, even if `client` acts
+    /// on behalf of a user.
     pub async fn begin(
         client: &Client,
         consistency: Consistency,
     ) -> Result<(StateFetch, List), StateFetchError> {
         Box::pin(avoid_unreadable_records(client)).await?;
 
-        // A read finds the slot that the state must have reached (S10), and a learner that has.
+        // Read one key first. The snapshot must be at least as new as this read's slot, and the
+        // learner that has answered the read is known to have reached that slot.
         let all_keys = || client.list(KeyRange::all()).with(consistency);
         let mut probe = all_keys().keys_only().limit(1);
         probe.next().await?;
         let (cluster, learner) = client.attachment().await.ok_or(StateFetchError::NoSnapshot)?;
 
-        // Send a range query just before the snapshot request, so that both nearly always see the
-        // same state. The learner then keeps that state's keys for the list, so the list needs no
-        // history and survives any compaction.
+        // Request the list's first page just before the snapshot, so that both nearly always see
+        // the same state. The learner keeps that state for the list's later pages, so a compaction
+        // can't break the list. If the states do differ, the keys are listed from the history
+        // instead.
         let file = ScopedCluster::of(client.cluster());
         let mut connection = file.connect_member(&cluster, learner.into(), STATUS_TIMEOUT).await?;
         connection.push(&Message::Learner(ToLearner::Look(RangeQuery {
@@ -161,7 +172,7 @@ impl StateFetch {
 
         let mut fetch = StateFetch::new(connection, probe.slot());
         match fetch.next_chunk().await? {
-            // Before its first slot a cluster is empty, and has no snapshot to send.
+            // A cluster that hasn't applied any slot is empty, and has no snapshot to send.
             ChunkReply::NoSnapshot(Slot::ZERO) if probe.slot() == Slot::ZERO => fetch.is_complete = true,
             reply => fetch.read(reply)?,
         }
@@ -175,7 +186,7 @@ impl StateFetch {
     }
 
     /// Fetches the rest of the snapshot, up to its first key. That may take long, so the caller
-    /// must keep the list alive meanwhile.
+    /// must keep the list from `begin` from expiring in the meantime.
     pub async fn finish(mut self) -> Result<StateAtSlot, StateFetchError> {
         while !self.is_complete {
             let reply = self.next_chunk().await?;

@@ -1,10 +1,14 @@
 //! Lets servers form a cluster by themselves, without `synod admin form`. Several servers may try
-//! at once (S12: a disk that has lost votes isn't counted, and each process knows its cluster).
+//! at once.
 //!
-//! Each server takes the steps of [`plan`]. So nothing happens until every acceptor has answered,
-//! and no empty acceptor is prepared once another is open. The servers derive the formation ID from
-//! the configuration on which they must agree. If they do agree, their attempts add up to one
-//! formation. Otherwise, no acceptor can be opened.
+//! Each server takes the steps of [`plan`], as the command would. It first *prepares* the acceptors
+//! under one formation ID, and then *opens* them so that they vote. The same safety rules hold:
+//! nothing happens until every acceptor has answered, and no empty acceptor is prepared once
+//! another is open.
+//!
+//! Each server derives the formation ID from its configuration. Servers with the same configuration
+//! get the same ID, so their steps add up to one formation. If the acceptors end up prepared under
+//! different IDs, none of them is opened.
 
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation};
@@ -18,12 +22,12 @@ use crate::scoped_cluster::ScopedCluster;
 pub struct UnattendedFormation {
     /// The formation's id.
     pub formation: u128,
-    /// If set, the server prepares only this acceptor, and only under its own formation ID. Each
-    /// server thereby consents to the formation.
+    /// If set, the server prepares only this acceptor, which is its own, and always uses its own
+    /// formation ID. The cluster then forms only if all servers have derived the same ID.
     pub only: Option<AcceptorId>,
-    /// The first roster's annotation.
+    /// Text to store in the first roster. In etcd mode, this is the member list.
     pub annotation: Option<String>,
-    /// Whether the cluster serves nothing until it is loaded.
+    /// Whether the cluster serves no clients until a backup has been restored into it.
     pub is_for_load: bool,
     /// The earlier clusters from which the new cluster descends.
     pub descent: Descent,

@@ -1,9 +1,11 @@
-//! Pipelined requests for chunks on one connection, so that a link doesn't idle for a round trip
-//! between two chunks.
+//! Pipelines the requests for chunks of a snapshot or of history on one connection to a learner, so
+//! that the link doesn't idle for a round trip between two chunks.
 //!
-//! A learner replies to each request once, and in order. So the pipeline only counts the replies
-//! that are due. It asks for a chunk by its cursor only when none is due, and a reply that comes
-//! after its timeout is still used.
+//! There are two kinds of request. One names the position of the wanted chunk, and is sent only
+//! when no reply is outstanding. The other asks for "the next chunk", and fills the pipeline.
+//!
+//! A learner replies to each request once, and in order. So it is enough to count the outstanding
+//! replies. A reply that arrives after its timeout is still used.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,7 +21,7 @@ use crate::rpc::{Connection, RpcError};
 const MAX_DEPTH: u64 = 3;
 /// After this many consecutive timeouts, the reply counts as lost.
 const MAX_TIMEOUTS: u32 = 3;
-/// The timeout that applies once the learner has reported that the request has to wait.
+/// The shorter timeout that applies once the learner has reported that it defers the request.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection to a learner, and the replies that are due on it.
@@ -35,20 +37,24 @@ pub(crate) struct Pipeline {
     early: VecDeque<ToClient>,
     /// Timeouts since the last reply.
     timeouts: u32,
-    /// Why the learner has put a request off, until it sends a chunk.
+    /// The learner's report of why it has deferred or failed a request. It is cleared when the
+    /// wanted chunk arrives.
     notice: Option<StallReport>,
 }
 
 impl Pipeline {
     pub(super) fn new(connection: Connection, cluster: &Cluster, timeout: Duration) -> Pipeline {
-        // A learner drops replies that overflow its queue. The limit of a value may be raised.
+        // A learner drops replies that overflow its send queue, so the replies in flight may fill
+        // at most half of that queue. A chunk can be as large as one value. Assume the largest
+        // possible value, because the cluster's limit may have been raised.
         let chunk_bytes = cluster.tuning.chunk_bytes.max(MAX_VALUE_BYTES);
         let fitting = cluster.tuning.peer_queue_bytes / 2 / chunk_bytes;
         let depth = if connection.has_control() { fitting.clamp(1, MAX_DEPTH) } else { 1 };
         Pipeline { connection, timeout, depth, due: 0, early: VecDeque::new(), timeouts: 0, notice: None }
     }
 
-    /// The connection, for a transfer that never calls [`Pipeline::request`].
+    /// The connection, for requests that aren't pipelined. Don't mix its use with
+    /// [`Pipeline::request`].
     pub(crate) fn connection(&mut self) -> &mut Connection {
         &mut self.connection
     }
@@ -62,9 +68,12 @@ impl Pipeline {
         (1..MAX_TIMEOUTS).contains(&self.timeouts)
     }
 
-    /// Returns the reply to `request`, or the reply to an earlier request if `is_wanted` accepts
-    /// it. `ahead`, if given, is sent to fill the pipeline. It requests whichever chunk follows the
-    /// last one that the learner has sent.
+    /// Returns the next reply that `is_wanted` accepts. The outstanding replies to earlier requests
+    /// are tried first. If none of them is wanted, sends `request`, and returns its reply in any
+    /// case.
+    ///
+    /// `ahead` is the request for "the next chunk". If it is given, copies of it are sent to fill
+    /// the pipeline.
     pub(crate) async fn request(
         &mut self,
         request: &Message,
@@ -99,8 +108,9 @@ impl Pipeline {
         }
     }
 
-    /// Receives the outstanding replies while the caller can't use them yet. Otherwise, the
-    /// learner's kernel would close the connection because it isn't being read. Cancel-safe.
+    /// Receives and buffers the outstanding replies. Call this while the chunks can't be consumed
+    /// yet, because the learner's kernel would close a connection that isn't being read.
+    /// Cancel-safe.
     pub(super) async fn read_ahead(&mut self) {
         while (self.early.len() as u64) < self.due {
             match self.receive().await {
@@ -132,7 +142,8 @@ impl Pipeline {
             match received.await? {
                 Ok(reply) => return Ok(reply),
                 Err(notice) if notice.name == StallReport::UNREADABLE => {
-                    // No reply follows, so the count of due replies is wrong from here on.
+                    // The learner won't reply to this request, so `due` is wrong from here on.
+                    // Return an error, which makes the fetcher close the connection.
                     let error = io::Error::other(notice.reason.clone());
                     self.notice = Some(notice);
                     return Err(LinkError::from(error).into());

@@ -1,9 +1,10 @@
 //! Estimates the offsets between the clocks of several processes, so that their trace events can be
 //! shown on one timeline. No clock is assumed to be right.
 //!
-//! A message arrives after it was sent. So each message bounds the offset between two clocks from
-//! one side, and a reply bounds the offset from the other side. As in Cristian's algorithm, the
-//! estimate is the midpoint. After correction, no message appears to arrive before it was sent.
+//! A message arrives after it was sent. So each message gives an upper bound on the offset between
+//! two clocks, and a message in the other direction gives a lower bound. As in Cristian's
+//! algorithm, the estimate is the midpoint. After correction, no message appears to arrive before
+//! it was sent.
 
 /// The value for a missing bound. A sum of a few of these doesn't overflow.
 const UNKNOWN: i64 = 1 << 58;
@@ -13,8 +14,8 @@ const LATEST_US: u64 = 1 << 50;
 /// Pairwise bounds on the offsets of clocks, which are numbered from 0.
 #[derive(Clone, Debug)]
 pub(super) struct ClockOffsets {
-    /// `max_offset[a][b]` is an upper bound on clock a's correction minus clock b's, in
-    /// microseconds.
+    /// A clock's *correction* is the number of microseconds to add to its timestamps.
+    /// `max_offset[a][b]` is an upper bound on `correction[a] - correction[b]`.
     max_offset: Vec<Vec<i64>>,
 }
 
@@ -42,8 +43,9 @@ impl ClockOffsets {
         ClockOffsets { max_offset: (0..count).map(row).collect() }
     }
 
-    /// Records that `earlier` happened before `later`. Existing bounds take precedence: if the new
-    /// order contradicts them because of clock drift, the two timestamps count as simultaneous.
+    /// Records that `earlier` happened before `later`. Because of clock drift, that may contradict
+    /// the existing bounds. The existing bounds then win, and the two timestamps count as
+    /// simultaneous.
     pub(super) fn order(&mut self, earlier: Timestamp, later: Timestamp) {
         let (a, b) = (earlier.clock, later.clock);
         let max_offset = (later.local_us() - earlier.local_us()).max(-self.max_offset[b][a]);
@@ -71,8 +73,8 @@ impl ClockOffsets {
     pub(super) fn corrections(&self) -> Vec<i64> {
         let mut found: Vec<i64> = Vec::new();
         for own in 0..self.max_offset.len() {
-            // Each clock's correction is chosen relative to the corrections chosen before, so the
-            // remaining bounds stay satisfiable.
+            // Choose the corrections one at a time, each in the middle of the range that the
+            // earlier choices allow. That always leaves a valid range for the remaining clocks.
             let highest = found.iter().enumerate().map(|(other, at)| at + self.max_offset[own][other]).min();
             let lowest = found.iter().enumerate().map(|(other, at)| at - self.max_offset[other][own]).max();
             let known = |bound: Option<i64>| bound.filter(|bound| bound.abs() < UNKNOWN / 2);

@@ -1,6 +1,8 @@
-//! Collects and prints the control messages that each process has recorded recently, such as those
-//! for handovers, relays, upgrades and placement. Each process reports the ages of its messages by
-//! its own clock, so the ages are comparable to within a round trip.
+//! Collects and prints the control messages that each process has recorded recently. Control
+//! messages are those outside the Paxos protocol, such as the messages for handovers and upgrades.
+//!
+//! Each process reports how long ago it saw each message, so no synchronized clocks are needed. The
+//! ages from different processes are comparable to within a round trip.
 
 use std::cmp::Reverse;
 use std::fmt::{self, Display, Formatter};
@@ -16,13 +18,14 @@ use crate::scoped_cluster::ScopedCluster;
 #[doc(hidden)]
 #[derive(Debug, Default, Serialize)]
 pub struct ControlTrace {
-    /// The runs of messages, ordered by the time of each run's last message.
+    /// The recorded messages, oldest first. Repeated messages form one `Run`, which is sorted by
+    /// the time of its last message.
     messages: Vec<Run>,
     /// The processes that didn't reply, or whose release records no control messages.
     silent: Vec<String>,
 }
 
-/// A run of messages of one kind that `node` has sent to `peer`, or received from `peer`.
+/// One or more messages of the same kind that `node` has sent to `peer`, or received from `peer`.
 #[derive(Debug, Serialize)]
 struct Run {
     node: String,

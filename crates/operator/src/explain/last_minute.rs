@@ -1,9 +1,9 @@
 //! Collects a recording of a cluster's last minute: the messages between its processes, on a common
 //! clock.
 //!
-//! The recording contains all elections, refusals and outages, but only a sample of the slots. All
-//! processes sample the same slots. It contains no keys or values, so it is safe to save and to
-//! view anywhere.
+//! The recording contains the messages of all elections and refusals, and the outages of processes.
+//! Of the messages about slots, it contains only those for a few sampled slots, which are the same
+//! at every process. It contains no keys or values, so it is safe to save and to view anywhere.
 
 use std::collections::BTreeSet;
 
@@ -147,8 +147,8 @@ fn rare_messages(traces: &[ProcessTrace]) -> Vec<MatchedMessage> {
     matched_messages
 }
 
-/// The newest slots that are divisible by `every`, among the slots that acceptors were asked to
-/// vote on.
+/// Picks the slots to sample: the newest ones that are divisible by `every`, and that occur in a
+/// recorded Accept or Accepted message.
 fn sample(traces: &[ProcessTrace], every: u64) -> Vec<Slot> {
     let summaries = traces
         .iter()
@@ -190,8 +190,8 @@ fn filter_by_slot(slot: Slot, traces: &[ProcessTrace]) -> Vec<ProcessTrace> {
     traces.iter().map(restrict_to_slot).collect()
 }
 
-/// The last outage of the process `who`, as the other processes saw it. A process's clock starts at
-/// 0, which gives the time of its restart.
+/// The last outage of the process `who`. It begins when another process last lost its connection to
+/// `who`. It ends at the restart of `who`, which is time 0 on that process's clock.
 fn gone(who: NodeId, traces: &[ProcessTrace], at: impl Fn(Timestamp) -> i64) -> Option<Outage> {
     let clock = traces.iter().position(|process_trace| process_trace.node == who);
     let to_us = clock.map(|clock| at(Timestamp { clock, us: 0 }));
@@ -210,8 +210,14 @@ fn gone(who: NodeId, traces: &[ProcessTrace], at: impl Fn(Timestamp) -> i64) -> 
 }
 
 /// Whether the process `who` would have a record of a message that was sent at `sent_us`, had the
-/// message arrived. That is so if its trace still has an earlier event of the same retention class,
-/// and any later event.
+/// message arrived. If so, a missing record proves that the message was lost.
+///
+/// A process keeps messages about slots in one bounded buffer, and rare events in another. So two
+/// conditions must hold:
+///
+/// - The buffer for this kind of message still has an event from before `sent_us`. Otherwise, the
+///   record may have been evicted.
+/// - The trace has an event from after `sent_us`. Otherwise, the trace may end too early.
 fn would_have_recorded(
     who: NodeId,
     summary: &MessageSummary,

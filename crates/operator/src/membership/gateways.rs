@@ -1,10 +1,13 @@
 //! Updates the `gateways` list of a cluster file that is older than the current roster, for example
 //! for `synod admin members --toml`.
 //!
-//! The roster doesn't list gateways. But the file shows which roles share a host with each gateway,
-//! and the roster shows where those roles run now. So a gateway's entry follows the roles of its
-//! host, and nothing has to be stored. Gateways that were added after the file was written are
-//! found through the learners, as long as those gateways are running.
+//! The roster doesn't list gateways, so their addresses have to be inferred. The old file shows
+//! which roles (acceptors, proposers and learners) shared a host with each gateway. The roster
+//! shows where those roles run now. If they have moved to a new host, the gateway is assumed to
+//! have moved with them.
+//!
+//! Gateways that were added after the file was written are found by asking the learners, with which
+//! every running gateway registers.
 
 use std::collections::BTreeSet;
 
@@ -28,8 +31,8 @@ pub(super) fn on_host(address: &str, host: &str) -> String {
 }
 
 /// The current address of the gateway that `file` lists as `entry`, given the `current` members.
-/// Returns `None` if the roles on the gateway's host have left the cluster, or if their addresses
-/// don't determine the gateway's.
+/// Returns `None` if the roles on the gateway's host have left the cluster, or if their new
+/// addresses don't show where the gateway is.
 pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option<String> {
     let host = host_of(entry);
     let roles = Vec::from_iter(file.nodes().filter(|(_, address)| host_of(address) == host));
@@ -37,7 +40,8 @@ pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option
         return Some(entry.into());
     }
 
-    // If several servers share a host, the host's n-th gateway entry belongs to its n-th learner.
+    // If several servers share a host, assume that the host's n-th gateway entry belongs to its
+    // n-th learner. Keep the entry only if that learner's address is still in use.
     let learners = Vec::from_iter(roles.iter().filter(|(node, _)| matches!(node, NodeId::Learner(_))));
     let entries = Vec::from_iter(file.gateways.iter().filter(|other| host_of(other) == host));
     let is_in_use = current.nodes().any(|(_, address)| host_of(address) == host);
@@ -51,17 +55,17 @@ pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option
         return Some(entry.into());
     }
 
-    // The entry follows its roles only to a host that the file doesn't mention. For any other host,
-    // the file already shows whether there is a gateway.
+    // Move the entry only if all roles have moved to one host that the file doesn't mention. If the
+    // file does mention that host, it already shows whether the host has a gateway.
     let hosts = BTreeSet::from_iter(roles.iter().filter_map(|(node, _)| current.address(*node)).map(host_of));
     let new_host = *hosts.first()?;
     let mut known = file.nodes().map(|(_, address)| address).chain(file.gateways.iter().map(String::as_str));
     (hosts.len() == 1 && !known.any(|address| host_of(address) == new_host)).then(|| on_host(entry, new_host))
 }
 
-/// Returns the `gateways` list for a cluster file of the `current` members. A gateway that keeps
-/// running without the roles of its host stays in the list. Running gateways that `file` lacks are
-/// appended.
+/// Returns an updated `gateways` list for the `current` members. If a gateway still accepts
+/// connections after the roles of its host have left, it stays in the list. Running gateways that
+/// `file` lacks are appended.
 pub async fn current_gateways(file: &Cluster, current: &Cluster) -> Vec<String> {
     let locate = |entry: String| async move {
         match gateway_address(file, current, &entry) {
@@ -87,8 +91,8 @@ fn missing_entry(file: &Cluster, current: &Cluster, entries: &[String], urls: &[
     let mut addresses =
         urls.iter().filter_map(|url| url.strip_prefix("http://").or(url.strip_prefix("https://")));
 
-    // The old file's entries count too, because learners may still have the card of a gateway on a
-    // replaced host.
+    // Also skip a gateway that the old file lists. Its host may have been replaced while the
+    // learners still have its registration, and it must not be added back.
     let is_listed = |address: &str| {
         let spellings = [address.into(), on_host(address, "0.0.0.0"), on_host(address, "[::]")];
         entries.iter().chain(&file.gateways).any(|entry| spellings.contains(entry))
@@ -97,7 +101,8 @@ fn missing_entry(file: &Cluster, current: &Cluster, entries: &[String], urls: &[
         return None;
     }
 
-    // In a file for several hosts, a loopback entry would make every server open that port.
+    // Accept a loopback address only if the whole cluster is on one host. In a file for several
+    // hosts, such an entry would make every server open that port.
     let is_one_host = current.nodes().all(|(_, address)| is_loopback(address));
     let is_valid = |address: &&str| {
         port_of(address).is_ok()

@@ -19,7 +19,8 @@ pub(super) struct Laggards {
     pub(super) held: Option<u64>,
 }
 
-/// Finds the acceptors that are furthest behind among the `awaited` acceptors of the roster `next`.
+/// Finds the acceptors that are furthest behind. `awaited` lists the acceptors of the roster `next`
+/// that have to catch up.
 pub(super) async fn slowest_acceptors(
     current: &ScopedCluster,
     next: &Roster,
@@ -38,8 +39,9 @@ pub(super) async fn slowest_acceptors(
     Laggards { acceptors, held }
 }
 
-/// Whether any of `learners` answers. Returns at the first reply, because the leader abandons a
-/// reconfiguration if the request for it isn't repeated for a while.
+/// Whether any of `learners` answers. Returns at the first reply, without waiting for the others to
+/// time out. The caller must soon repeat its request to the leader, or the leader abandons the
+/// reconfiguration.
 pub(super) async fn any_answers(current: &ScopedCluster, next: &Roster, learners: &[LearnerId]) -> bool {
     let replies =
         FuturesUnordered::from_iter(learners.iter().map(|id| status_of(current, next, (*id).into())));

@@ -1,8 +1,10 @@
-//! Delays the removal of a learner that has the only copy of some history, while another learner is
-//! still backfilling that history.
+//! Delays the removal of a learner while it has the only copy of some history, and another learner
+//! is still copying that history.
 //!
-//! The removal waits only if the backfill is making progress and the leaving learner is running. No
-//! current key depends on the history, so in case of doubt the removal goes ahead.
+//! A learner that starts from a snapshot has no older changes, so it fetches them from a peer. This
+//! is called a *backfill*. The removal waits only while the backfill is making progress and the
+//! leaving learner is running. In case of doubt the removal goes ahead, because no current key
+//! depends on the history.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use crate::scoped_cluster::ScopedCluster;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The two learners because of which a removal has to wait.
+/// The reason why a removal has to wait: one learner is still copying history from another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastHistory {
     /// The learner that has the history, and is to be removed.
@@ -26,8 +28,8 @@ pub struct LastHistory {
     pub fetcher: LearnerId,
 }
 
-/// Waits until the roster `next` can replace `now` without cutting a backfill short. `file` has the
-/// addresses of the current learners. Cancel-safe.
+/// Waits until the roster `next` can replace the roster `now` without interrupting a backfill.
+/// `file` has the addresses of the current learners. Cancel-safe.
 pub async fn wait_for_backfill(
     file: &ScopedCluster,
     now: &Roster,
@@ -70,7 +72,9 @@ async fn survey(file: &ScopedCluster, now: &Roster, next: &Roster, limit: Durati
             extents.leaving.insert(learner, extent);
         }
 
-        // Usually the result is clear without waiting for dead learners to time out.
+        // Return early if possible, so that a dead learner doesn't cost a timeout. There is no need
+        // to wait if a staying learner has the whole history, or if all staying learners have
+        // replied and none is backfilling.
         if extents.kept_after() == Some(Revision::ZERO) || awaited == 0 && extents.fetcher().is_none() {
             return None;
         }
@@ -78,15 +82,16 @@ async fn survey(file: &ScopedCluster, now: &Roster, next: &Roster, limit: Durati
     extents.last_history()
 }
 
-/// Requests the extent of a learner's history. Returns `None` if the learner doesn't answer. A
-/// learner whose release has no backfill counts as having no history.
+/// Asks a learner how far back its history reaches. Returns `None` if the learner doesn't answer. A
+/// learner whose release can't backfill counts as having no history.
 async fn extent_of(cluster: &ScopedCluster, learner: NodeId, limit: Duration) -> Option<HistoryExtent> {
     let ask = async { cluster.connect(learner, limit).await?.freshness().await };
     let freshness = timeout(limit, ask).await.ok()?.ok()?;
     Some(freshness.and_then(|freshness| freshness.history).unwrap_or(HistoryExtent::NONE))
 }
 
-/// The extents of history that the learners have reported.
+/// How far back each learner's history reaches, for the learners that stay in the cluster and for
+/// those that leave.
 #[derive(Debug, Default)]
 struct Extents {
     staying: BTreeMap<LearnerId, HistoryExtent>,
@@ -100,8 +105,8 @@ impl Extents {
         self.staying.values().map(|extent| extent.after).min()
     }
 
-    /// The staying learner whose backfill has progressed furthest, among those that are still
-    /// making progress.
+    /// Among the staying learners whose backfill is making progress, the one whose history reaches
+    /// back furthest.
     fn fetcher(&self) -> Option<LearnerId> {
         let growing = self.staying.iter().filter(|(_, extent)| extent.is_growing);
         growing.min_by_key(|(_, extent)| extent.after).map(|(learner, _)| *learner)
@@ -114,8 +119,8 @@ impl Extents {
 
         let (holder, _) = self.leaving.iter().find(|(learner, extent)| match extent {
             Some(extent) => extent.after < kept_after,
-            // The fetcher is receiving pages from this learner. So the learner is running, even
-            // though the link from here is partitioned or congested.
+            // This learner hasn't answered us. Wait for it anyway if the fetcher is receiving
+            // history from it, because then it is running, and only our link to it is bad.
             None => furthest.source == Some(**learner) && furthest.after == kept_after,
         })?;
         Some(LastHistory { holder: *holder, fetcher })

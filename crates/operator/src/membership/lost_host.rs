@@ -1,10 +1,12 @@
 //! Replaces all roles of a lost host in one reconfiguration, for
 //! `synod admin change --replace-host`.
 //!
-//! The roles keep their names, and therefore their certificates, sites and priorities. Acceptors
-//! are admitted with their new disks (M1: a member is identified by its disk), and learners fetch
-//! the state from their peers. Each step follows from the roster that is in effect, so an
-//! interrupted replacement can be repeated.
+//! The roles keep their names, such as `a3`, and therefore their certificates, sites and
+//! priorities. The roster identifies an acceptor by its disk, so the new host's acceptors are
+//! admitted with their new disks. Its learners fetch the state from their peers.
+//!
+//! An interrupted replacement can be run again, because each step is derived from the roster that
+//! is in effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -109,8 +111,9 @@ impl HostReplacement {
         }
 
         if !rosters.now.nodes().any(|(_, address)| is_at(address, &self.old)) {
-            // No member is on the old host, so this may be the repetition of a finished run. But if
-            // an acceptor on another host doesn't answer, a mistyped host name is more likely.
+            // No member is on the old host. Either an earlier run has already finished, or the
+            // operator has mistyped the host's name. If an acceptor on another host doesn't answer,
+            // that is probably the lost host, so report the name as unknown.
             let others = rosters
                 .now
                 .disks
@@ -167,7 +170,8 @@ impl HostReplacement {
     }
 
     /// Waits briefly for the new host's gateway, and returns a warning if something is wrong with
-    /// it. That isn't an error, because this machine may have no access to the client ports.
+    /// it. It is only a warning, because the machine that runs this command may have no access to
+    /// the gateway's port.
     pub async fn check_gateway(&self, file: &Cluster, current: &Cluster) -> Option<String> {
         let host = if has_port(&self.new) { host_of(&self.new) } else { &self.new };
         let all =

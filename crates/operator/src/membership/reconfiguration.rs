@@ -1,9 +1,10 @@
 //! The operator's side of the reconfiguration of a running cluster. The protocol itself runs in the
-//! leader and the acceptors (rules M1 to M10 in `tests/README.md`).
+//! leader and the acceptors (rules M1 to M10 in `deploy/docs/specification.md`).
 //!
-//! The next roster is computed from an [`Edit`] and the current roster. New acceptors first join
-//! the cluster, without being in any roster. The request for the next roster is then sent to the
-//! leader repeatedly, until that roster is in effect and every reachable acceptor has recorded it.
+//! The next roster is computed from an [`Edit`] and the current roster. New acceptors first *join*
+//! the cluster: each gets a disk ID and the cluster's ID, but isn't in any roster yet. The request
+//! for the next roster is then sent to the leader repeatedly, until that roster is in effect and
+//! every reachable acceptor has recorded it.
 //!
 //! Reconfiguration is idempotent. An interrupted run can be repeated from any host, because each
 //! run compares the edit with the members that it finds.
@@ -46,9 +47,9 @@ pub async fn reconfigure(
     reconfigure_and_move(&ScopedCluster::of(file), edit, &BTreeMap::new(), timeout, report).await
 }
 
-/// Like `reconfigure`, but also gives members the new addresses in `moves`. An edit can move only
-/// one member at a time. `moves` may contain several, because those members already run at their
-/// new addresses.
+/// Like `reconfigure`, but also gives members the new addresses in `moves`. Unlike an `Edit`,
+/// `moves` may move several members at once. That is safe because those members must already be
+/// running at their new addresses.
 pub(super) async fn reconfigure_and_move(
     file: &ScopedCluster,
     edit: &Edit,
@@ -117,9 +118,11 @@ pub(super) async fn reconfigure_and_move(
     }
 }
 
-/// Refuses an edit that would make the roster differ from etcd's member list. A cluster in etcd
-/// mode has such a list, and edits don't update it. The only edit allowed there removes roles that
-/// aren't in the list, which an earlier release may have added.
+/// In etcd mode, refuses edits that would make the roster disagree with the member list that etcd's
+/// clients see. That list is stored as text in the roster, and an `Edit` doesn't update it.
+///
+/// One kind of edit is allowed: removing roles that aren't in the list. An earlier release may have
+/// added such roles.
 pub(super) fn keep_member_list(roster: &Roster, edit: &Edit) -> Result<(), edit::EditError> {
     let list: serde_json::Value = roster.annotation().and_then(|text| text.parse().ok()).unwrap_or_default();
     let Some(members) = list["members"].as_array() else { return Ok(()) };
@@ -247,7 +250,8 @@ pub(super) async fn drive_reconfiguration(
     let (mut next_proposer, mut hint, mut leader_seen_at) = (0, None, Instant::now());
     let mut silent: BTreeMap<ProposerId, String> = BTreeMap::new();
 
-    // As in the leader, `without` never exempts an acceptor that has a new disk.
+    // `edit.without` lists the acceptors that need not be waited for. But an acceptor with a new
+    // disk is always waited for, because the leader applies the same rule.
     let is_awaited =
         |id: &AcceptorId| !edit.without.contains(id) || rosters.now.disks.get(id) != next.disks.get(id);
     let acceptors = Vec::from_iter(next.disks.keys().copied().filter(is_awaited));
@@ -310,12 +314,12 @@ pub(super) async fn drive_reconfiguration(
     Err(ReconfigurationError::NoLeader(timeout, list.join(", ")))
 }
 
-/// What a reconfiguration waits for.
+/// The things that a reconfiguration can wait for. Progress is tracked separately for each value.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Awaited {
     Leader,
     OtherChange,
-    /// A step of the reconfiguration at this leader. A falling lag counts as progress.
+    /// The step that this leader has reported. A falling lag of the acceptors counts as progress.
     Step {
         leader: ProposerId,
         silent: Vec<AcceptorId>,
@@ -372,8 +376,8 @@ impl<R: FnMut(&str)> Wait<'_, R> {
         if slots > 0 && learners.is_empty() {
             self.check_acceptors().await?;
         } else if stalled > self.timeout && !any_answers(self.current, self.next, &learners).await {
-            // There is no timeout while an awaited learner is running, because the duration of a
-            // checkpoint grows with the size of the state.
+            // Give up only if none of the awaited learners answers. A running learner gets
+            // unlimited time, because its checkpoint takes longer the larger the state is.
             return Err(ReconfigurationError::Stuck(self.timeout, message));
         }
 

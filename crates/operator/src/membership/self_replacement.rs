@@ -1,9 +1,10 @@
-//! Lets a server replace its own acceptor's disk automatically, as `synod admin change --replace`
-//! would.
+//! Lets a server whose acceptor has a new disk put that disk into the roster automatically, as an
+//! operator would with `synod admin change --replace`.
 //!
-//! [`Confirmation::of_others`] makes the checks that an operator would make. The request that
-//! follows is based on the confirmed roster, and the leader refuses it if another roster is in
-//! effect. So the request can only replace the disk that the caller has seen.
+//! First, [`Confirmation::of_others`] gets the current roster from the other acceptors, and checks
+//! that a replacement is safe. Then `replace` requests a change of exactly that roster. The leader
+//! refuses the request if the roster has changed in the meantime. So a server can never replace a
+//! newer disk than the one that it has checked.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ use super::{Membership, ReconfigurationError, discover};
 use crate::rpc::Connection;
 use crate::scoped_cluster::ScopedCluster;
 
-/// How long an attempt may go without progress. This is shorter than the time for which an
-/// operator's reconfiguration waits for another one to end.
+/// How long an attempt may go without progress. This is shorter than the 10 s for which
+/// `synod admin change` waits for a competing reconfiguration to end.
 const TIMEOUT: Duration = Duration::from_millis(7_500);
 
 /// Why an acceptor can't replace its own disk.
@@ -32,21 +33,22 @@ pub enum Obstacle {
     /// A restore or a recovery may be in progress.
     #[error("another cluster answers at the address of {0}")]
     OtherCluster(AcceptorId),
-    /// The cluster version is below 6, so the leader may run a release without the roll call, which
-    /// checks that quorums answer before the vote on a roster.
+    /// The cluster version is below 6. The leader may then run a release that starts the vote on a
+    /// new roster without first checking that quorums of both rosters answer.
     #[error("that needs cluster version 6: run `synod admin upgrade`")]
     OldVersion,
-    /// The cluster has no redundancy.
+    /// The other acceptors can't form a quorum even if all of them run.
     #[error("the other acceptors are too few to form a quorum")]
     TooFewMembers,
     /// The acceptor was removed, or hasn't been added.
     #[error("it isn't a member")]
     NotMember,
-    /// The roster has another address for the acceptor, so this server may be a copy of the real
-    /// member.
+    /// The roster has another address for the acceptor, so this server may be a duplicate of the
+    /// real member.
     #[error("the cluster expects it at another address, {0}")]
     OtherAddress(String),
-    /// The member's disk is in use, so this server is a copy of the real member.
+    /// The member's disk still answers at this address, so this server is a duplicate of the real
+    /// member.
     #[error("the member's disk is in use at {0}")]
     InUse(String),
 }
@@ -74,17 +76,17 @@ struct Reply {
 }
 
 impl Confirmation {
-    /// Checks with the other acceptors that `acceptor`, whose server has these `addresses`, may be
-    /// replaced. Only the cluster `expected` is accepted. If that is `None`, the cluster must have
-    /// the name in `file`.
+    /// Asks the other acceptors whether the disk of `acceptor` may be replaced. `addresses` are the
+    /// addresses of this server. The others must belong to the cluster `expected`. If that is
+    /// `None`, their cluster must have the name that `file` gives.
     pub async fn of_others(
         file: &ScopedCluster,
         expected: Option<ClusterId>,
         acceptor: AcceptorId,
         addresses: &[String],
     ) -> Result<Confirmation, Obstacle> {
-        // A server without data may not belong to a cluster yet, and dials in its own scope would
-        // wait until it does.
+        // A server without data may not belong to any cluster yet. Connections that are restricted
+        // to its own cluster would wait until it does, so lift that restriction.
         let file = if expected.is_some() { file.clone() } else { ScopedCluster::any(file).affiliated() };
         let membership = discover(&file, rpc_timeout(TIMEOUT)).await.map_err(|_| Obstacle::NoCluster)?;
         let affiliation = file.affiliation_or_new();
@@ -103,8 +105,10 @@ impl Confirmation {
             return Err(Obstacle::OtherAddress(address.clone()));
         }
 
-        // A copy of a server has the same configuration as the original. Only a request over the
-        // network shows which of the two has the member's address.
+        // Check that this server isn't a duplicate of a member that still runs. Both would have the
+        // same configuration, so ask which disk answers at the member's address. The request must
+        // go over the network, because an in-process connection would always reach this server's
+        // own acceptor.
         let listed = found.cluster.with_node(acceptor.into(), address);
         let query = listed.form(acceptor, FormStep::Query, rpc_timeout(TIMEOUT));
         match synod_link::over_network(query).await {

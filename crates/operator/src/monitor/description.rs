@@ -1,5 +1,5 @@
-//! Describes the state of one process for the dashboard: a short label for the process's lane (its
-//! row), and a longer explanation.
+//! Describes the state of one process for the dashboard: a short label for the process's row, and a
+//! longer explanation.
 
 use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::message::{

@@ -1,5 +1,5 @@
-//! The dashboard's event log, and its intervals without a leader or without progress. Both are
-//! derived from the recorded activity of each process.
+//! Derives two things for the dashboard from the recorded activity of each process: the event log,
+//! and the intervals in which the cluster had no leader or made no progress.
 //!
 //! A monitor can't distinguish a crashed process from an unreachable one, so an event only says
 //! that the process stopped answering.
@@ -33,8 +33,8 @@ struct Interval {
 struct Event {
     at: u64,
     nodes: Vec<NodeId>,
-    /// The predicate of the sentence, such as `stopped answering`. The past tense makes it fit both
-    /// one and several subjects.
+    /// The event's sentence without its subject, such as `stopped answering`. It is in the past
+    /// tense, so that it fits both `a1` and `a1 and a2`.
     description: String,
 }
 
@@ -76,8 +76,9 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
         merge_simultaneous(events).into_iter().take(MAX_EVENTS).map(|Event { at, nodes, description }| {
             let mut names = Vec::new();
 
-            // Name a whole server even if its proposer isn't part of this event. A leader's event
-            // is worded differently, so it wasn't merged with the events of the other roles.
+            // If the event affects all roles of a server, name the server instead of the roles. The
+            // proposer need not be among them: a leader's event has its own wording ("while it
+            // led"), and so was not merged into this event.
             let is_alike = |role| nodes.contains(&role) || matches!(role, NodeId::Proposer(_));
             for node in &nodes {
                 let server =
@@ -93,8 +94,8 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
     happened.collect()
 }
 
-/// Whether a leader that answers again after missed polls is known to have been elected during that
-/// time.
+/// Whether the period `leading` is known to have begun with an election. A proposer that answers as
+/// the leader after missed polls may instead have led all along.
 fn has_new_ballot(samples: &Samples, leading: &Period) -> bool {
     let periods = samples.processes.values().flat_map(|process| &process.periods);
     let earlier =
@@ -180,7 +181,7 @@ fn leaderless(samples: &Samples) -> Vec<Interval> {
     for of_one in periods {
         for (index, period) in of_one.iter().enumerate().filter(|(_, period)| period.doing == Activity::Leads)
         {
-            // A ballot belongs to one period of leadership (S5). So if the same ballot reappears
+            // A proposer never leads twice with the same ballot. So if the same ballot reappears
             // after missed polls, the proposer has led throughout.
             let resumed = of_one.get(index + 2).filter(|later| later.ballot == period.ballot);
             let end = resumed.or(of_one.get(index + 1)).map(|next| next.since);

@@ -1,8 +1,10 @@
 //! The dashboard's history of the network partitions that the [`Assessment`] has found.
 //!
-//! Members notice a broken or repaired link at different times, so a finding is recorded only once
-//! it has been stable for a while. If one side stops answering, that doesn't prove that the
-//! partition has healed.
+//! Members notice a broken or repaired link at different times. So a new state of the network (a
+//! *finding*) is recorded only once it has been stable for a while.
+//!
+//! The assessment also stops finding a partition when one side no longer answers the monitor. That
+//! doesn't prove that the partition has healed, so it is recorded as a state of its own.
 
 use std::collections::BTreeMap;
 

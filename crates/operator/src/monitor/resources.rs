@@ -1,5 +1,6 @@
-//! The dashboard's figures for the use of the storage quota, disk space and memory. Disk space and
-//! memory are shown for the process that is closest to its limit.
+//! The dashboard's figures for the use of the storage quota, disk space and memory. The disk figure
+//! is that of the process with the least free space. The memory figure is that of the process that
+//! is closest to its limit.
 
 use serde::Serialize;
 use synod_protocol::message::Status;

@@ -52,11 +52,13 @@ pub(super) struct Samples {
     pub(super) cluster: Cluster,
     pub(super) processes: BTreeMap<NodeId, ProcessSamples>,
     pub(super) background: Background,
-    /// The result of the latest full poll, which makes the same requests as `synod status`.
+    /// The result of the latest full poll. A full poll makes all requests of `synod status`, and
+    /// runs less often than the polls for samples.
     pub(super) full_poll: Option<Facts>,
     /// The samples from leaders, oldest first.
     pub(super) progress: VecDeque<Progress>,
-    /// The ballots in `processes`, numbered in the order of their appearance.
+    /// A serial number for each ballot that occurs in `processes`, in the order of their first
+    /// appearance.
     pub(super) ballots: BTreeMap<Ballot, u64>,
     next_ballot: u64,
     pub(super) partitions: Partitions,
@@ -74,7 +76,8 @@ pub(super) struct ProcessSamples {
     lag_samples: VecDeque<(u64, u64)>,
     /// The samples of the write counter, oldest first.
     pub(super) counted: VecDeque<WriteCount>,
-    /// Recent samples of the cumulative histogram of the time until a slot is chosen.
+    /// Recent samples of the process's latency histogram, which measures the time until a slot is
+    /// chosen. Each sample counts all slots since the process started.
     latencies: VecDeque<(u64, Incarnation, DurationHistogram)>,
 }
 
@@ -86,7 +89,8 @@ pub(super) struct WriteCount {
     pub(super) writes: u64,
 }
 
-/// The start of a period with one activity and ballot.
+/// A period in which a process's activity and ballot stayed the same. It lasts until the next
+/// period begins.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Period {
     pub(super) since: u64,
@@ -130,8 +134,8 @@ impl Samples {
         self.full_poll = None;
     }
 
-    /// The input for an assessment, built from the latest answers. Returns `None` until every
-    /// process has been polled once.
+    /// The input for `Assessment::of`, which judges the cluster's health. It is built from the
+    /// latest samples. Returns `None` until every process has been polled once.
     pub(super) fn facts(&self) -> Option<Facts> {
         let latest = self.processes.iter().map(|(node, process)| Some((*node, process.latest.as_ref()?)));
         let latest = latest.collect::<Option<Vec<_>>>()?;

@@ -53,8 +53,8 @@ impl Samples {
     }
 }
 
-/// The number of writes that a process acknowledged between each two consecutive samples from
-/// `since` on, each with the time of the later sample.
+/// For each pair of consecutive samples from `since` on, returns the time of the later sample, and
+/// the number of writes that the process acknowledged between the two.
 fn write_deltas(process: &ProcessSamples, since: u64) -> impl Iterator<Item = (u64, u64)> {
     let counted = move || process.counted.iter().skip_while(move |counted| counted.at < since);
     counted().zip(counted().skip(1)).map(|(before, after)| {

@@ -55,7 +55,8 @@ fn outage_verdict(samples: &Samples, assessment: &Assessment, outage: &Problem, 
             .join(" ")
     };
 
-    // These outages are effects, and the next problem is their likely cause.
+    // These outages are usually caused by another problem, so also name the most serious other
+    // problem, apart from members being down.
     if matches!(outage.kind, ProblemKind::NoProposer | ProblemKind::NoLearner | ProblemKind::NoReadQuorum)
         && let Some(cause) = assessment.problems.iter().skip(1).find(|it| it.kind != ProblemKind::Down)
     {

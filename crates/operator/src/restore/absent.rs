@@ -1,5 +1,5 @@
-//! The messages with which a restore or recovery names the processes that don't answer, before it
-//! starts to wait for them.
+//! Builds the messages that tell the operator which members don't answer, and whether a restore or
+//! recovery has to wait for them.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,18 @@ use synod_protocol::{Cluster, NodeId};
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
 
-/// Returns a message that names the members of `file` that don't answer, if the formation of a new
-/// cluster would wait for them. A recovery prints this at its start, because it examines the
-/// survivors for a long time before it forms the cluster.
+/// Returns a message that names the members of `file` that don't answer. Returns `None` if forming
+/// a new cluster from `file` wouldn't have to wait for them.
+///
+/// A disaster recovery prints this at its start. It forms the cluster only after a long examination
+/// of the old cluster's data, and the operator should learn of the problem early.
 pub async fn absent_founders(file: &Cluster) -> Option<String> {
     let file = &ScopedCluster::any(file);
     let replies = file.poller_of_members(STATUS_TIMEOUT).once(|_| async { Ok(()) }).await;
     let absent = Vec::from_iter(replies.iter().filter(|(_, reply)| reply.is_err()).map(|(node, _)| *node));
 
-    // If nothing runs, or if the members are in etcd mode, this file doesn't describe the new
-    // cluster.
+    // The new cluster isn't formed from this file if none of its members runs, or if they are in
+    // etcd mode. There is nothing to warn about then.
     let deployment = Deployment::of(&file.name);
     let is_target = absent.len() < replies.len() && deployment != Deployment::LikeEtcd;
     if !is_target || !absent.iter().any(|node| matches!(node, NodeId::Acceptor(_))) {

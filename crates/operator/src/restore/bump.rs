@@ -1,22 +1,25 @@
-//! The messages that recommend a value for `--bump-revision`. If the operator follows them,
-//! revisions never go backwards.
+//! Builds the messages that recommend a value for `--bump-revision`.
 //!
-//! A backup can't record the revisions that its cluster has skipped since the backup was made. So
-//! every operation that skips revisions prints the bump that later restores will need. The standard
-//! recommendation of a restore allows for one recovery.
+//! A restored cluster would reuse revisions that clients have already seen. To avoid that, a
+//! restore can *bump* the revision: it skips the given number of revisions. A disaster recovery
+//! always skips at least `RECOVERY_SKIP` revisions.
+//!
+//! The bump must also cover all skips since the backup was made, which the backup can't know about.
+//! So every operation that skips revisions prints the bump that later restores will need. If the
+//! operator follows this advice, revisions never go backwards.
 
 use synod_protocol::Revision;
 
 use super::lineage::RECOVERY_SKIP;
 
-/// The standard recommendation. It covers the skip of one recovery or `--force-new-cluster`, and
-/// the same number of writes.
+/// The default recommendation. Half of it covers the skip of one recovery or `--force-new-cluster`.
+/// The other half covers the writes since the backup.
 const USUAL_BUMP: u64 = 2 * RECOVERY_SKIP;
 
 /// The advice for later restores, after a cluster has skipped to the revision `loaded`.
 pub fn later_bump_advice(loaded: Revision) -> String {
-    // A round number that lifts even an empty backup above this cluster's revision and its future
-    // writes. For example, revision 1,000,000,000,100 gives 2,000,000,000,000.
+    // Add a margin for this cluster's future writes, and round up. The result is enough even for a
+    // backup at revision 0. For example, revision 1,000,000,000,100 gives 2,000,000,000,000.
     let bump =
         loaded.0.saturating_add(RECOVERY_SKIP / 2).div_ceil(RECOVERY_SKIP).saturating_mul(RECOVERY_SKIP);
     format!(

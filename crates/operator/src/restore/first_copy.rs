@@ -1,8 +1,8 @@
 //! The initial copy of a live migration from etcd (`synod-gateway import`). It is a restore whose
 //! records come from a running etcd, one page at a time.
 //!
-//! That etcd may have compacted the revision that an earlier attempt was reading. So an interrupted
-//! copy never resumes: it removes the data that was loaded, and starts over.
+//! An interrupted copy never resumes, because etcd may have compacted the revision that the copy
+//! was reading. Instead, the next attempt removes the data that was loaded, and starts over.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl FirstCopy {
         .await
     }
 
-    /// Begins the copy of the state with this lineage.
+    /// Begins the copy. `lineage` identifies the etcd state that is copied.
     pub async fn begin(
         client: &Client,
         lineage: Lineage,
@@ -54,13 +54,14 @@ impl FirstCopy {
         let mut progress = Progress::begin(client, report).await;
         let command = AdminCommand::BeginImport(lineage);
 
-        // Each command removes some of an earlier attempt's data, and returns how much it removed.
+        // Repeat the command until it returns 0. Each time, it removes a part of an earlier
+        // attempt's data, and returns how much it has removed.
         while progress.retry(|| client.administer_for_number(&command)).await?.value > 0 {}
         Ok(FirstCopy { client: client.clone(), lineage, progress })
     }
 
-    /// Loads `leases`, and then `records`. `leases` must contain the records' leases that haven't
-    /// been loaded yet.
+    /// Loads `leases`, and then `records`. If a record has a lease, that lease must be in `leases`,
+    /// or have been loaded by an earlier call.
     pub async fn load(
         &mut self,
         leases: &[(LeaseId, Duration)],

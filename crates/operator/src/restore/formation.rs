@@ -1,6 +1,6 @@
 //! Forms the cluster into which a backup is restored, unless that cluster is already formed. The
-//! new cluster starts in the loading stage, so that clients never see its empty store. Only a
-//! restore that ends at revision 0 is exempt from this.
+//! new cluster starts out as loading, so that clients never see its empty store. The exception is a
+//! restore that ends at revision 0, which gets an ordinary cluster.
 
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ pub(super) async fn form_if_new(
     let poller = cluster.poller_of_members(STATUS_TIMEOUT);
     let (replies, members) = tokio::join!(poller.once(ask), membership::discover(cluster, DISCOVERY_TIMEOUT));
 
-    // The cluster file or the certificate is wrong. The restore's first request will report the
-    // details.
+    // If no member accepts our cluster file or certificate, don't try to form a cluster. The
+    // restore's first request will fail, and report the details.
     if replies.iter().all(|(_, reply)| reply.is_err())
         && replies.iter().any(|(_, it)| it.as_ref().is_err_and(|it| it.is_mismatch()))
     {
@@ -56,9 +56,10 @@ pub(super) async fn form_if_new(
         return Err(LoadError::OldLearners(learners.join(", ")));
     }
 
-    // A formation needs every acceptor, whereas a formed cluster needs only a quorum. A prepared
-    // acceptor shows an interrupted formation only if all reported disks are in the roster.
-    // Otherwise, it was prepared later, and is waiting to join.
+    // Decide whether the cluster is formed, which can be so even if some acceptors are down. A
+    // `Prepared` acceptor has completed only the first phase of a formation. If all reported disks
+    // are in the roster, that formation was interrupted, and must be finished. Otherwise, the
+    // acceptor was prepared later, and is only waiting to join.
     let is_interrupted = formations.iter().any(|formation| matches!(formation, Formation::Prepared { .. }))
         && members.as_ref().is_ok_and(|members| {
             formations
@@ -96,8 +97,9 @@ pub(super) async fn form_if_new(
         }
     };
 
-    // Below cluster version 3, only a revision above 0 shows that a load has ended. So a restore
-    // that ends at revision 0 gets an ordinary cluster.
+    // If the restore ends at revision 0, form an ordinary cluster. Below cluster version 3, only a
+    // revision above 0 shows that a restore has ended, so a loading cluster would never start to
+    // serve.
     if lineage.loaded_revision() == Revision::ZERO {
         form_successor(cluster, settings, descent.replaces, bootstrap::STARTUP_TIMEOUT, step).await?;
     } else {
@@ -106,8 +108,8 @@ pub(super) async fn form_if_new(
     Ok(())
 }
 
-/// Returns the running clusters that dial an empty acceptor of `cluster` as one of their own
-/// members (S13: a request is answered only by the cluster that its client intends).
+/// Returns the running clusters that still claim an address of `cluster`. A cluster claims an
+/// address if it connects to the empty acceptor there, expecting one of its own members.
 pub async fn claimants(cluster: &Cluster) -> Vec<ClusterId> {
     let cluster = &ScopedCluster::any(cluster);
     let ask = |mut connection: Connection| async move {
@@ -115,8 +117,8 @@ pub async fn claimants(cluster: &Cluster) -> Vec<ClusterId> {
             return Ok(None);
         }
 
-        // An acceptor that has just started is dialed only after the other members' reconnect
-        // backoff, so wait for that.
+        // The members of such a cluster reconnect only after a backoff. So if the acceptor has just
+        // started, give them that much time before asking it.
         let age = Duration::from_micros(connection.counters().await?.now_us);
         sleep(Duration::from_millis(cluster.tuning.reconnect_max_ms * 3 / 2).saturating_sub(age)).await;
         connection.health().await

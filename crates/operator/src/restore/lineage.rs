@@ -1,9 +1,11 @@
-//! Determines whether a restore is new, resumes an interrupted run or has already finished, and how
-//! many revisions it skips.
+//! Determines whether a restore is new, resumes an interrupted run, or has already finished. Also
+//! determines its *skip*: the number of revisions that the restored cluster jumps ahead, so that it
+//! reuses no revision that clients have seen.
 //!
-//! From cluster version 4 on, the cluster's lineage has this information. Below version 4, the
-//! cluster records only the ID of the restore in progress. The ID is then derived from the backup's
-//! checksum and the skip, so that no run with a smaller skip can finish the restore.
+//! From cluster version 4 on, the cluster records the backup's checksum and the skip in its
+//! lineage. Below version 4, it records only an ID for the restore in progress. That ID is
+//! therefore derived from both the checksum and the skip. This keeps a second run from finishing
+//! the restore with a smaller skip than the first run had.
 
 use synod_client::Client;
 use synod_protocol::command::{AdminCommand, Refusal};
@@ -26,7 +28,8 @@ pub(super) enum Start {
     Finished(Revision),
 }
 
-/// The parts of a backup that can change without a new revision.
+/// The leases, users and roles of a backup. They can change without a new revision, so an unchanged
+/// revision doesn't prove that a restored cluster still matches its backup.
 #[derive(Clone, Copy)]
 pub(super) struct Content<'a> {
     pub(super) rights: &'a Rights,
@@ -48,7 +51,8 @@ impl Content<'_> {
     }
 }
 
-/// Begins or resumes the restore of the backup with the lineage `wanted` and this `content`.
+/// Begins or resumes a restore. `wanted` has the backup's checksum and revision, and the requested
+/// skip.
 pub(super) async fn begin(
     client: &Client,
     wanted: Lineage,
@@ -99,7 +103,8 @@ pub(super) async fn begin(
         Err(error) => return Err(error.into()),
     };
 
-    // The skip can't be read from an ID, so try each skip that an earlier run may have used.
+    // A restore is in progress under the ID `under_way`. That ID is a hash, so try the likely skips
+    // to see whether it belongs to this backup.
     match [0, wanted.skip, RECOVERY_SKIP].into_iter().find(|skip| id_of(wanted.checksum, *skip) == under_way)
     {
         Some(skip) => {
@@ -119,9 +124,11 @@ fn id_of(checksum: u64, skip: u64) -> u64 {
     if skip == 0 { checksum } else { wire::hash_of(&(checksum, skip)) as u64 }
 }
 
-/// Returns the ID of the restore in progress, or `own` if there is none. To find out, it tries to
-/// end the restore at an impossible revision. Every release refuses that, and if another restore is
-/// in progress, the refusal names that restore.
+/// Returns the ID of the restore in progress, or `own` if there is none.
+///
+/// Old releases have no query for this. So the function tries to end the restore `own` at an
+/// impossible revision, which every release refuses. If another restore is in progress, the refusal
+/// has its ID.
 async fn id_under_way(
     client: &Client,
     own: u64,
@@ -134,8 +141,8 @@ async fn id_under_way(
     }
 }
 
-/// Whether the users and roles are the same, ignoring the fields that determine which tokens are
-/// valid.
+/// Whether the users and roles are the same. The fields that determine which authentication tokens
+/// are valid are ignored, because a restore changes them.
 fn has_same_users_and_roles(one: &Rights, other: &Rights) -> bool {
     let users = |rights: &Rights| {
         Vec::from_iter(

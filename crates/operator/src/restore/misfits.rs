@@ -16,13 +16,15 @@ use crate::text::{escape, excerpt};
 
 /// The maximum number of keys that are reported individually.
 const MAX_NAMED: usize = 20;
-/// The most that a restore adds to the encoded users and roles, in bytes, for the new key that
-/// signs tokens.
+/// An upper bound on the bytes that a restore adds to the encoded users and roles, by generating a
+/// new key for signing authentication tokens.
 const SEAL_BYTES: usize = 100;
-/// The most that a restore adds for each user, in bytes, because the user's `since` grows.
+/// An upper bound on the bytes that a restore adds to each encoded user. The restore invalidates
+/// old tokens by increasing the user's `since` counter, whose encoding may get longer.
 const USER_BYTES: usize = 8;
 
-/// Tracks the records that exceed the limits. The longest sizes cover only those records.
+/// Tracks the records that exceed the limits. `longest_key` and `longest_value` are the maxima
+/// among those records only.
 pub(super) struct Misfits {
     limits: Limits,
     count: usize,
@@ -41,8 +43,9 @@ impl Misfits {
         self.limits = self.limits.raised_to(value_bytes);
     }
 
-    /// Fetches the cluster's current limit on values, which may have been raised, if `records`
-    /// contain the first value above the known limit.
+    /// Fetches the cluster's current limit on the size of a value, because an operator may have
+    /// raised it. To save requests, this happens only if one of `records` is the first to exceed
+    /// the known limit.
     pub(super) async fn look_up_limit(
         &mut self,
         client: &Client,
@@ -56,7 +59,7 @@ impl Misfits {
         Ok(())
     }
 
-    /// Records and reports each of `records` that exceeds the limits.
+    /// Counts the `records` that exceed the limits, and reports the first few by name.
     pub(super) fn name(&mut self, records: &[(Bytes, Record)], mut report: impl FnMut(&str)) {
         for (key, record) in records {
             let key_bytes = key.len() as u64;

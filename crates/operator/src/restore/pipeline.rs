@@ -5,12 +5,12 @@
 //! the restore has ended, the state machine refuses late duplicates. If the cluster refuses a
 //! request, the restore stops immediately.
 //!
-//! The number of bytes in flight adapts to the latency of the replies, as in TCP Vegas. It is large
-//! enough to fill a low-bandwidth link, but small enough that no queue builds up in front of that
-//! link.
+//! The *window* is the number of bytes that may be in flight. It adapts to the latency of the
+//! replies, as in TCP Vegas. It grows large enough to fill a low-bandwidth link, but stays small
+//! enough that no queue builds up in front of that link.
 //!
-//! The replies come from a learner that `Source` picks, as for a backup. The learner is picked at
-//! the start, and again whenever the restore has to wait.
+//! The client gets its replies from one learner. `Source` picks a nearby learner that has caught
+//! up, at the start and again whenever the restore has to wait.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -56,8 +56,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Progress<R> {
     client: Client,
     source: Source,
-    /// While the restore is waiting: the last slot that was chosen when the wait began. Learners
-    /// below that slot are lagging.
+    /// While the restore is waiting, this is the last slot that was chosen when the wait began. A
+    /// learner that hasn't applied this slot counts as lagging.
     awaited: Option<Slot>,
     waiter: Waiter,
     window: Window,
@@ -93,9 +93,10 @@ pub(super) async fn grant(
     for batch in leases.chunks(MAX_IN_FLIGHT_CALLS.get().min(LEASE_BATCH)) {
         let mut skipped = 0;
         while let Err(error) = try_join_all(batch.iter().map(grant)).await {
-            // Every release answers a compaction to revision 0, which changes nothing. If that
-            // request gets a reply while the leases don't, the cluster skips them, as earlier
-            // releases do.
+            // An earlier release ignores these requests, which looks like a timeout. To tell the
+            // two apart, send a request that every release answers: a compaction to revision 0,
+            // which changes nothing. Give up the second time that this gets a reply while the
+            // leases don't.
             skipped += u32::from(error == CallError::Unknown && client.compact(Revision::ZERO).await.is_ok());
             if skipped > 1 {
                 return Err(RestoreError::EarlierRelease);
@@ -126,8 +127,8 @@ pub(super) async fn send(
             progress.wait_before_retry(error).await?;
         }
 
-        // Refill only when the window is half empty. Requests that start together share a proposal,
-        // and their replies share a message.
+        // Refill only when the window is half empty, so that requests are sent in bursts. The
+        // requests of a burst share one proposal, and their replies share one message.
         let is_half_empty =
             calls.len() <= MAX_IN_FLIGHT_CALLS.get() / 2 && in_flight_bytes <= progress.window.bytes / 2;
         let may_send = failure.is_none() && (calls.len() < 2 || is_half_empty);
@@ -191,8 +192,8 @@ async fn call(
     key: Bytes,
     record: Record,
 ) -> (Bytes, Record, Result<Duration, CallError>) {
-    // Use a long deadline. The session itself resends a lost request, and a new request would only
-    // duplicate one that is merely slow.
+    // Use a long deadline. The client's session resends a lost request by itself. So a retry from
+    // here would only duplicate a request that is merely slow.
     let transfer_time = Duration::from_micros(size(&key, &record) * DEADLINE_US_PER_BYTE);
     let client = client.with_deadline(STALL_TIMEOUT + transfer_time);
     let began = Instant::now();
@@ -207,8 +208,8 @@ async fn call(
     (key, record, result)
 }
 
-/// Ends the restore. If an attempt that got no reply has already ended the restore, the cluster
-/// refuses the retry as "not empty", which counts as success.
+/// Ends the restore. An attempt may succeed although its reply is lost. The cluster then refuses
+/// the retry as "not empty", which therefore counts as success.
 pub(super) async fn end(
     client: &Client,
     backup: u64,
@@ -219,8 +220,8 @@ pub(super) async fn end(
     loop {
         match client.restore_end(revision, backup).await {
             Ok(_) => return Ok(()),
-            // The cluster accepted this restore's requests a moment ago. So it can have a revision
-            // only because the restore has ended.
+            // The cluster was still loading this backup a moment ago. If it has reached the final
+            // revision, an earlier attempt must have ended the restore.
             Err(CallError::Failed(Failure::Refused(Refusal::NotEmpty { revision: found })))
                 if perhaps_ended && found >= revision =>
             {
@@ -263,8 +264,8 @@ impl<R: Report> Progress<R> {
         }
     }
 
-    /// The cluster's stage and lineage at `slot` or later. Returns `None` if no learner reports
-    /// them.
+    /// Asks the learners whether the cluster is new, loading or serving, and for its lineage. Only
+    /// a learner that has applied `slot` counts. Returns `None` if no such learner answers.
     pub(super) async fn freshness(&mut self, slot: Slot) -> Option<Freshness> {
         self.source.freshness(slot).await
     }
@@ -325,7 +326,9 @@ impl<R: Report> Progress<R> {
     /// the restore.
     fn check_retryable(&mut self, error: CallError) -> Result<CallError, RestoreError> {
         match error {
-            // Only one copy of the request was refused, or the session has expired. Try again.
+            // These refusals concern the client's session, not the restored data: the session has
+            // expired, or this copy of the request is outside the session's range of sequence
+            // numbers. Try again.
             CallError::Failed(Failure::Refused(Refusal::NoSession | Refusal::OutsideWindow)) => {}
             CallError::Failed(Failure::Refused(Refusal::FULL)) => {
                 self.report.line(Level::Info,

@@ -1,5 +1,6 @@
-//! If the backed-up cluster had raised its limit on the size of a value, raises the limit in the
-//! new cluster too, before the keys are restored.
+//! Restores the limit on the size of a value. An operator may have raised that limit in the
+//! backed-up cluster. The new cluster's limit must then be raised too, before the keys are
+//! restored.
 
 use synod_client::Client;
 use synod_protocol::ClusterVersion;
@@ -10,8 +11,8 @@ use super::RestoreError;
 use super::pipeline::Progress;
 use crate::report::Report;
 
-/// Fails if the longest value exceeds `limits`, and the cluster version is too low to raise the
-/// limit. Changes nothing.
+/// Fails if the backup needs a higher limit than `limits`, but the cluster can't raise its limit
+/// because its cluster version is below 6. Changes nothing.
 pub(super) async fn check_version(
     client: &Client,
     limits: &Limits,
@@ -31,8 +32,8 @@ pub(super) async fn check_version(
     }
 }
 
-/// Raises the limit. If the cluster version is too low for that, the cluster keeps its own limit.
-/// [`check_version`] has ensured that all values fit in that case.
+/// Raises the limit. If the cluster version is too low for that, only warns. The restore can still
+/// go on, because [`check_version`] has ensured that all values fit the existing limit.
 pub(super) async fn raise(
     client: &Client,
     value_bytes: u64,

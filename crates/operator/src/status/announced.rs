@@ -1,8 +1,9 @@
-//! Checks the health of the members that `etcdctl member add` has announced, but that don't vote.
-//! Only etcd's member list, in the roster's annotation, names these members.
+//! Checks the health of *announced* members: those that were added with `etcdctl member add`, but
+//! don't vote yet. They aren't among the roster's members. They appear only in etcd's member list,
+//! which is stored as text in the roster.
 //!
-//! A member that is meant to vote counts as unhealthy until it does. A learner in etcd's sense
-//! (added with `--learner`) is healthy if it answers and reports no trouble.
+//! A member that was added as a voter counts as unhealthy until it votes. A member that was added
+//! with `--learner` is healthy if it answers and reports no problem.
 
 use futures::future::join_all;
 use serde::Deserialize;

@@ -2,8 +2,8 @@
 //! wrong.
 //!
 //! The assessment is a pure function of the [`Facts`]. `synod status`, the dashboards and the
-//! supervisor all display this same result. Operators act on it, so a member counts only if it is
-//! doing its job at this moment.
+//! supervisor all display this same result. Operators decide from it which processes they may stop.
+//! So a member adds to the fault tolerance only if it is doing its job at this moment.
 
 mod member_problems;
 mod outages;
@@ -40,7 +40,8 @@ pub struct Assessment {
     pub sides: Vec<Vec<String>>,
     /// The problems, most serious first.
     pub problems: Vec<Problem>,
-    /// The processes whose release doesn't report on their cluster files and certificates.
+    /// The processes whose release is too old to report whether their cluster files and
+    /// certificates are usable.
     pub unknown: Vec<String>,
     /// The members that are doing their job. During a partition, only those on the first of the
     /// `sides`.
@@ -48,8 +49,8 @@ pub struct Assessment {
     pub active: Nodes,
 }
 
-/// The numbers of further failures that the cluster tolerates. Each assumes that nothing else
-/// fails.
+/// How many more failures of each kind the cluster tolerates. Each number assumes that there are no
+/// failures of the other kinds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Spare {
@@ -59,8 +60,8 @@ pub struct Spare {
     pub proposers: usize,
     /// How many more learners may fail.
     pub learners: usize,
-    /// How many more hosts may fail with all their roles. It is `None` for daemons on a single
-    /// host.
+    /// How many more hosts may fail with all their roles. It is `None` if the whole cluster
+    /// consists of separate daemons on one host.
     pub hosts: Option<usize>,
 }
 
@@ -120,11 +121,12 @@ impl Assessment {
         self.problems.first().filter(|problem| problem.impact == Impact::Outage)
     }
 
-    /// Lowers each role's number of tolerated failures in `table` to what the cluster as a whole
-    /// tolerates.
+    /// Corrects the numbers of tolerated failures in `table`. The table has considered each role on
+    /// its own, so its numbers may be higher than those of this assessment.
     pub(super) fn limit(&self, facts: &Facts, table: &mut ClusterStatus) {
-        // While no proposer or no learner is running, the number for acceptors reflects only their
-        // own quorum.
+        // Without any running proposer or without any running learner, the cluster tolerates no
+        // failure at all. Keep the acceptors' number then, so that it still shows the margin of
+        // their quorum.
         let up = &facts.members() - &facts.down();
         if proposers(&up).next().is_some() && learners(&up).next().is_some() {
             table.acceptors.more_failures = table.acceptors.more_failures.min(self.spare.acceptors);
@@ -151,8 +153,9 @@ fn link_problems(facts: &Facts, topology: &Topology<'_>, sides: &[Nodes]) -> Vec
     let is_within_side = |(a, b): &(NodeId, NodeId)| sides.iter().all(|it| it.contains(a) == it.contains(b));
     let cuts = Vec::from_iter(topology.cuts().filter(is_within_side));
     if !cuts.is_empty() {
-        // Broken links are only a warning, so that a rollout may continue, unless they make some
-        // member or host indispensable.
+        // Broken links are normally only a warning, so that a rolling restart may continue. They
+        // are unhealthy if, because of them, the cluster no longer survives the loss of some member
+        // or host.
         let intact = topology.without_cuts();
         let mut losses =
             facts.members().into_iter().map(|node| Nodes::from([node])).chain(hosts.into_values());

@@ -1,9 +1,9 @@
-//! Determines for `synod status` which of the answering processes belong to the cluster (S12: each
-//! process knows which cluster it belongs to).
+//! Determines for `synod status` which of the answering processes belong to the cluster. Each
+//! process names its cluster in the handshake.
 //!
 //! A process that belongs to another cluster, or to none yet, has no connections with the members.
-//! So it looks like a standby, and all its links look broken. This module reports the common cause
-//! instead of those symptoms.
+//! So it looks idle, and all its links look broken. This module reports the real cause instead of
+//! those symptoms.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use synod_protocol::{ClusterId, HealthReport, NodeId, Profile, Sightings};
 use crate::scoped_cluster::ScopedCluster;
 
 /// Returns the members at whose addresses another cluster answers, each with the reason. These
-/// members count as down (S13: only the intended cluster may answer). A proposer or learner that is
-/// merely left over from before a restore isn't included.
+/// members count as down. The result omits a proposer or learner that merely still belongs to the
+/// cluster from before a restore: `Belonging::problem` reports those.
 pub(super) fn taken_addresses(
     cluster: &ScopedCluster,
     found: &[(NodeId, &Profile)],
@@ -30,8 +30,8 @@ pub(super) fn taken_addresses(
     found.iter().filter_map(|(node, other)| Some((*node, objection(other)?))).collect()
 }
 
-/// Records the cluster of each node. The addresses stay empty, because the verdicts for
-/// `synod status` depend only on the nodes.
+/// Builds the input for `judge`: which cluster was seen at each node. The addresses are left empty,
+/// because `judge` doesn't use them for `synod status`.
 fn sightings(found: impl Iterator<Item = (NodeId, Profile)>) -> Sightings {
     let mut seen = Sightings::default();
     found.for_each(|(node, cluster)| seen.record(node, "", Some(cluster)));
@@ -88,9 +88,9 @@ impl Belonging {
         }
     }
 
-    /// Removes the symptoms of links whose two ends aren't known to belong to the same cluster,
-    /// because that explains the symptoms. Links to peers that haven't answered keep their
-    /// symptoms.
+    /// Removes a reported link problem if one end of the link belongs to another cluster, or to
+    /// none. Such a link is expected to be down. Problems with peers that haven't answered are
+    /// kept.
     pub(super) fn drop_explained(&self, reports: &mut BTreeMap<NodeId, HealthReport>) {
         let cluster_of = |node| self.0.get(&node).copied();
         for (node, report) in reports {

@@ -1,8 +1,8 @@
 //! Traces the symptoms that processes report back to their cause: a slow disk, process or link.
 //! Also determines which sites may be lost. `synod status` prints the result.
 //!
-//! A slow process looks like a slow link to all its peers, and sees slow links itself. So a link is
-//! blamed only if both its ends answer, and neither has a disk or process symptom of its own.
+//! A slow process makes all its links look slow, from both ends. So a link is blamed only if both
+//! its ends answer, and neither end reports that its own disk or process is slow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
@@ -21,7 +21,8 @@ use crate::placement::{SiteTolerance, combine};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// `disk`, `process`, `link` or `unreachable`; `silent` for a process that timed out.
+    /// The kind of finding: `disk`, `process` or `link` if that is slow, `unreachable` for a broken
+    /// link, or `silent` for a process that timed out.
     pub kind: &'static str,
     /// The process.
     pub node: String,
@@ -44,9 +45,9 @@ pub struct Diagnosis {
     pub sites: Option<SiteTolerance>,
     /// The slow disks, processes and links, and the broken links.
     pub slow: Vec<Finding>,
-    /// The slowest recent sync of each process, in microseconds.
+    /// The duration of each process's slowest recent disk sync, in microseconds.
     pub recent_sync_us: BTreeMap<String, u64>,
-    /// The reason that each unhealthy process reports, by the name of the process.
+    /// For each unhealthy process, the reason that it reports.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unhealthy: BTreeMap<String, String>,
     /// The memory usage of each learner's process.
@@ -61,7 +62,8 @@ pub struct Diagnosis {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub warnings: BTreeMap<String, Vec<String>>,
-    /// Whether the members communicate without TLS, regardless of their gateways' certificates.
+    /// Whether the members communicate with each other without TLS. Their gateways may still use
+    /// TLS for clients.
     #[serde(skip)]
     pub(super) has_plain_links: bool,
     /// The sides of a partition. Broken links between different sides aren't printed individually.
@@ -203,7 +205,8 @@ impl Diagnosis {
         finding.kind == "unreachable" && sides.is_some_and(|(one, other)| one != other)
     }
 
-    /// Writes the `memory` line, and a warning for each learner that can't move to the disk engine.
+    /// Writes the `memory` line. Also writes a warning for each learner that can't move its keys
+    /// from memory to the on-disk storage engine.
     pub(super) fn write_memory(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let uses = Vec::from_iter(self.memory.iter().map(|(learner, memory)| {
             let moving = if memory.is_moving { " and moves to the disk engine" } else { "" };

@@ -1,10 +1,11 @@
-//! Finds the acceptors whose votes don't count because their disks were replaced or rolled back,
-//! and other signs of a rollback (M1: a member is identified by its disk. S12: a disk that has lost
-//! votes isn't counted).
+//! Detects for `synod status` that an acceptor's disk was replaced, or was rolled back to an
+//! earlier image. Such an acceptor may have lost votes, so it doesn't count towards a quorum. This
+//! module also detects a process that is ahead of the leader, which shows that other acceptors were
+//! rolled back.
 //!
-//! Replies arrive at different moments, so a process that seems to be behind is queried again.
-//! There is a sign of a rollback only if the second reply is still behind what the others had
-//! reported *before*.
+//! Replies arrive at different moments, so a healthy process can seem to be behind the others. Such
+//! a process is queried again. A rollback is reported only if the second reply is still behind the
+//! others' *first* replies.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +30,8 @@ pub(super) struct Disks {
     pub(super) voters: Vec<Voter>,
 }
 
-/// Examines the acceptors' disks. In `answers`, marks each acceptor whose vote doesn't count as
-/// empty, so that later steps don't count it.
+/// Examines the acceptors' disks. If an acceptor's votes don't count, its status in `answers` is
+/// changed to that of an empty acceptor, so that later steps don't count it either.
 pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> Disks {
     let mut signs = ahead_of_leader(cluster, answers).await;
     let clusters = answers.iter().filter_map(|(node, answer)| match (node, answer) {
@@ -78,8 +79,8 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
         rosters.merge(&state.rosters);
     }
 
-    // If discovery has found a newer roster than the acceptors report, their vote on a next roster
-    // is outdated.
+    // If discovery has found a newer roster than the acceptors report, their information is
+    // outdated. So ignore any next roster that they have voted for.
     if rosters.now.number < cluster.members {
         rosters.heir = None;
     }
@@ -87,7 +88,7 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
     Disks { signs, rosters, voters }
 }
 
-/// The disks of the answering acceptors that are only in the next roster.
+/// Returns the disks of the acceptors that the next roster adds, if those acceptors answer.
 async fn newcomers(
     cluster: &ScopedCluster,
     rosters: &Rosters,
@@ -106,8 +107,8 @@ async fn acceptor_states(cluster: &ScopedCluster, ids: Vec<AcceptorId>) -> BTree
     replies.into_iter().filter_map(|(id, reply)| Some((id, reply.ok()??))).collect()
 }
 
-/// Finds the processes that hold a later slot than the leader has chosen. That shows that the
-/// acceptors of the leader's quorum have lost slots in a rollback.
+/// Finds the processes that hold a slot beyond the leader's last slot. The leader would have
+/// learned of that slot in Phase 1, unless the acceptors of its quorum lost the slot in a rollback.
 async fn ahead_of_leader(cluster: &ScopedCluster, answers: &Answers) -> BTreeMap<String, String> {
     let leaders = answers.iter().filter_map(|(_, answer)| leading(answer.as_ref().ok()?));
     let Some(leader) = leaders.max_by_key(|leader| leader.ballot) else { return BTreeMap::new() };
@@ -133,7 +134,8 @@ fn signs_against(leader: &ProposerStatus, answers: &Answers) -> BTreeMap<String,
         Status::Learner(status) => status.leader > leader.ballot,
         Status::Proposer(_) => false,
     };
-    // A deposed leader doesn't know what its successor has chosen.
+    // Report nothing if the leader has been deposed, because a newer leader may have chosen the
+    // later slots.
     if statuses().any(|(_, status)| is_newer(status)) {
         return BTreeMap::new();
     }

@@ -1,5 +1,5 @@
-//! The facts that `synod status` or a monitor has collected about a cluster. They are the input of
-//! the assessment.
+//! The facts that `synod status` or a monitor has collected about a cluster. From these facts,
+//! `Assessment::of` determines whether the cluster serves, and which failures it would tolerate.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use super::topology::{Abilities, Nodes, Topology, unreached};
 use super::unfinished::UnfinishedChange;
 use super::{ClusterStatus, assess_members};
 
-/// The members' answers. Information that wasn't collected, or that an older release doesn't
-/// report, never fails a check.
+/// The members' answers. Missing details are never treated as a problem, because they may not have
+/// been requested, or an older release may not report them.
 #[derive(Debug)]
 pub struct Facts {
     pub(super) cluster: Cluster,
@@ -60,8 +60,9 @@ impl Facts {
         }
     }
 
-    /// Adds the facts that only a full poll finds: processes of other clusters, disks that don't
-    /// count, and an unfinished reconfiguration.
+    /// Copies the facts that a monitor's frequent polls don't collect from `full`, the result of a
+    /// complete poll. These facts are the processes of other clusters, the acceptors with replaced
+    /// or rolled-back disks, and any unfinished reconfiguration.
     pub(crate) fn add_identities(&mut self, full: &Facts) {
         let has_sign = |node: &NodeId| full.disks.iter().any(|it| it.signs.contains_key(&node.to_string()));
         for node in full.excluded.iter().filter(|node| full.foreign.contains(node) || has_sign(node)) {
@@ -101,8 +102,8 @@ impl Facts {
         self.reports.get(&node)?.scrub.as_ref()?.unrepaired.first()
     }
 
-    /// The rows of `synod status`, and the number of tolerated failures of each role, considered on
-    /// its own.
+    /// Builds the table that `synod status` prints. Its numbers of tolerated failures consider each
+    /// role on its own.
     pub(super) fn tabulate(&self) -> ClusterStatus {
         let rows = self.cluster.nodes().chain(self.cluster.observers()).map(|(node, address)| {
             (
@@ -152,7 +153,8 @@ impl Facts {
         let Some(status) = self.status(node) else { return false };
         let has_its_part = match (node, status) {
             (NodeId::Acceptor(id), _) => self.cluster.quorums.acceptors().any(|voter| voter == id),
-            // A learner that lacks truncated slots looks normal until it tries to fetch them.
+            // A learner that is left behind (it needs slots below the floor) doesn't count. Compare
+            // the slots here, because its status looks normal until it tries to fetch them.
             (_, Status::Learner(learner)) => learner.applied.next().0 >= table.learners.floor,
             _ => true,
         };
@@ -164,7 +166,8 @@ impl Facts {
         has_its_part && is_able && !self.excluded.contains(&node)
     }
 
-    /// Whether the working member `node` could also make up for a lost peer, and could restart.
+    /// Whether the cluster could depend on the working member `node` if another member failed. That
+    /// includes being able to restart.
     fn is_reliable(&self, node: NodeId, table: &ClusterStatus, topology: &Topology<'_>) -> bool {
         let files = self.reports.get(&node).and_then(|report| report.files.as_ref());
         if files.is_some_and(|files| files.peer_certificate.is_some())
@@ -179,14 +182,16 @@ impl Facts {
         let is_unreliable = self.has_trouble(node, TroubleKind::Unreliable);
         match self.status(node) {
             Some(Status::Acceptor(acceptor)) => {
-                // During an election, no acceptor's vote counts, and any acceptor may report that
-                // as a trouble. So the trouble matters only while there is a leader.
+                // An acceptor reports `Unreliable` if its vote doesn't count. During an election
+                // that may be true of every acceptor, so the report matters only while there is a
+                // leader.
                 let has_no_vote = is_unready || (is_unreliable && table.leader.is_some());
                 table.acceptors.behind.iter().all(|it| it.id != name) && (acceptor.full || !has_no_vote)
             }
             Some(Status::Learner(learner)) => {
-                // A learner that reaches no quorum reports that it isn't ready, even if a peer
-                // relays for it. That is a fault of its links, not of the learner.
+                // A learner that reaches no quorum reports `NotReady`, even if another learner
+                // relays its quorum reads. The broken links are already in `topology`. So hold the
+                // report against the learner only if it does reach a quorum.
                 let has_own_fault = is_unready && topology.reaches_quorum(node, &topology.members.working);
                 table.learners.holders.contains(&name) && !learner.full && !is_unreliable && !has_own_fault
             }

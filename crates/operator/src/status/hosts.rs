@@ -16,8 +16,10 @@ pub(crate) fn server_of(cluster: &Cluster, node: NodeId, alike: impl Fn(NodeId) 
 }
 
 /// Maps each host name to the members that fail together with that host. A host with several names
-/// appears under each name. If all members are on one host, the groups are that host's servers
-/// instead, under their addresses. The result is empty for separate daemons on a single host.
+/// appears under each name.
+///
+/// If all members are on one host, maps the address of each server to that server's roles instead.
+/// If that host runs only separate daemons, the result is empty.
 pub(super) fn hosts(cluster: &Cluster, reports: &BTreeMap<NodeId, HealthReport>) -> BTreeMap<String, Nodes> {
     let process_id = |node| reports.get(&node)?.domain.process;
     let host_id = |node| {
@@ -48,7 +50,8 @@ fn group(cluster: &Cluster, name: fn(&str) -> &str) -> BTreeMap<String, Nodes> {
     groups
 }
 
-/// Replaces groups that have members with the same ID by the union of those groups.
+/// Merges the groups that share a process or a host. `id_of` returns the ID of a member's process
+/// or host. Each group keeps its name, and gets the members of all groups that it is merged with.
 fn merge(groups: &mut BTreeMap<String, Nodes>, id_of: impl Fn(NodeId) -> Option<u128>) {
     for id in BTreeSet::from_iter(groups.values().flatten().filter_map(|node| id_of(*node))) {
         let has_id = |group: &Nodes| group.iter().any(|node| id_of(*node) == Some(id));

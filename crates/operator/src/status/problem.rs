@@ -1,6 +1,6 @@
-//! The types that describe the problems which the assessment of a cluster can find.
+//! The types that describe a cluster's problems, as `synod status` and the dashboards show them.
 //!
-//! To add a problem, add a [`ProblemKind`] and produce it in the assessment. The problem's
+//! To add a problem, add a [`ProblemKind`] and produce it in `Assessment::of`. The problem's
 //! [`Impact`] determines the result of `synod status --check` and the colour of the dashboard.
 
 use std::fmt::{self, Display, Formatter};
@@ -13,7 +13,8 @@ use serde::Serialize;
 pub enum Impact {
     /// Reads or writes fail.
     Outage,
-    /// The cluster may serve, but a rollout must not continue.
+    /// The cluster may serve, but `synod status --check` fails, so a rolling restart must not
+    /// continue.
     Unhealthy,
     /// The problem doesn't fail any check.
     Warning,
@@ -43,13 +44,14 @@ pub enum ProblemKind {
     NoReadQuorum,
     /// A restore or recovery is unfinished.
     Loading,
-    /// The storage quota refuses writes.
+    /// The storage quota is used up, so writes are refused.
     StoreFull,
     /// The members are split into sides without any link between them.
     Partition,
-    /// Another cluster answers at one of the addresses in the cluster file or endpoints.
+    /// Another cluster answers at an address that the command was given, in a cluster file or as an
+    /// endpoint.
     ForeignCluster,
-    /// A certificate has expired, or can't be loaded again.
+    /// A certificate has expired, or its file can no longer be loaded.
     Certificate,
     /// A member's data is corrupt, and isn't repaired yet.
     Corruption,
@@ -59,7 +61,7 @@ pub enum ProblemKind {
     BrokenLinks,
     /// An acceptor lacks many chosen slots.
     Lagging,
-    /// A member isn't doing its job, for instance because of a `RoleProblem`.
+    /// A member answers, but isn't doing its job, for instance because its disk is full.
     Member,
     /// A member's cluster file lacks current acceptors, or has become unusable.
     StaleFile,

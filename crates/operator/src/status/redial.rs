@@ -15,8 +15,9 @@ use crate::scoped_cluster::ScopedCluster;
 
 /// Time between two polls of the processes at the ends of a link that is down.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait for a link, as a multiple of the longest reconnect backoff. The attempt in
-/// progress may still fail, and the next attempt needs time for its handshake.
+/// How long to wait for a link, as a multiple of the longest reconnect backoff. One backoff isn't
+/// enough: the attempt in progress may still fail, and the next attempt needs time for its
+/// handshake.
 const BACKOFFS: u64 = 3;
 
 /// Refreshes `reports` until all links between running members work, or the time for reconnecting

@@ -1,5 +1,6 @@
-//! Formats the `scrub` line of `synod status`, which shows the result of each process's last check
-//! of its files. Unrepaired corruption is also reported by the assessment.
+//! Formats the `scrub` line of `synod status`. A scrub is a process's check of its own files for
+//! corruption, and the line shows each process's last result. Unrepaired corruption is also listed
+//! among the cluster's problems.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Formatter};

@@ -1,9 +1,9 @@
-//! A model of which members reach each other, from which the assessment computes the failures that
-//! the cluster would survive. This module does no I/O.
+//! A model of which members reach each other. `synod status` uses it to compute which failures the
+//! cluster would survive. This module does no I/O.
 //!
-//! The model applies the liveness conditions of `guarantees.md` to the members that would survive a
-//! failure. They must be able to restart, find each other, elect a leader, and serve both a write
-//! and a linearizable read.
+//! The cluster survives a failure if the remaining members meet the liveness conditions of
+//! `deploy/docs/guarantees.md`. They must be able to restart, find each other, elect a leader, and
+//! serve both a write and a linearizable read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -43,7 +43,8 @@ pub(super) fn unreached(report: &HealthReport) -> impl Iterator<Item = NodeId> {
 pub(super) struct Abilities {
     /// The members that would do their job now if their links worked.
     pub(super) working: Nodes,
-    /// The working members that could also make up for a lost peer, and could restart.
+    /// The working members on which the cluster could depend if another member failed. For example,
+    /// they must be able to restart.
     pub(super) reliable: Nodes,
     /// The acceptors that take part in elections and reads, but have no space for votes.
     pub(super) full: Nodes,
@@ -59,7 +60,8 @@ pub(super) struct Topology<'a> {
     /// The broken links between working members, with the lower ID first. A connection needs both
     /// directions, so a report from either end is enough.
     cuts: BTreeSet<(NodeId, NodeId)>,
-    /// Pairs of a member and a peer whose current address isn't in that member's cluster file.
+    /// The pairs `(member, peer)` in which the member's cluster file lacks the peer's current
+    /// address.
     unlisted: BTreeSet<(NodeId, NodeId)>,
 }
 
@@ -118,7 +120,8 @@ impl<'a> Topology<'a> {
         let alive =
             &Nodes::from_iter(survivors.iter().copied().filter(|it| self.can_rejoin(*it, &survivors)));
 
-        // A peer can relay a learner's quorum reads.
+        // A learner can serve reads if it reaches a quorum itself, or if it reaches another learner
+        // that does, and that relays its quorum reads.
         let can_read = |learner| {
             learners(alive)
                 .any(|it| (it == learner || self.is_linked(learner, it)) && self.reaches_quorum(it, alive))
@@ -129,19 +132,20 @@ impl<'a> Topology<'a> {
             .any(|leader| learners(alive).any(|learner| self.is_linked(leader, learner) && can_read(learner)))
     }
 
-    /// Whether `node` would find the other members after a restart. Only acceptors are sure to have
-    /// the roster on disk: a proposer has no disk, and a learner's checkpoint may be older than the
-    /// roster. Those roles need a surviving acceptor in their cluster file.
+    /// Whether `node` would find the other members after a restart. An acceptor always would,
+    /// because it has the roster on disk. A proposer has no disk, and a learner's checkpoint may
+    /// have an outdated roster. So the cluster file of a proposer or learner must list a surviving
+    /// acceptor that it can reach.
     fn can_rejoin(&self, node: NodeId, survivors: &Nodes) -> bool {
         matches!(node, NodeId::Acceptor(_))
             || acceptors(survivors).any(|it| self.is_linked(node, it) && !self.unlisted.contains(&(node, it)))
     }
 
-    /// The largest number of these groups that may be lost together, assuming the worst choice of
-    /// groups.
+    /// The largest number n such that the cluster survives the loss of any n of these groups. A
+    /// group is a set of members that fail together, such as the roles of one host.
     pub(super) fn tolerance(&self, groups: impl IntoIterator<Item = Nodes>) -> usize {
-        // Interchangeable groups form a class, and only the number of groups lost from each class
-        // matters. That keeps the search small in large clusters.
+        // Trying every subset would be too slow in a large cluster. So sort interchangeable groups
+        // into classes. Only the number of groups lost from each class matters.
         let mut classes: Vec<Vec<Nodes>> = Vec::new();
         for group in
             groups.into_iter().map(|group| &group & &self.members.reliable).filter(|it| !it.is_empty())
@@ -201,8 +205,9 @@ impl<'a> Topology<'a> {
             components.push(linked.into_iter().flatten().chain([node]).collect());
         }
 
-        // Acceptors keep no connections to each other, and neither do proposers. So two components
-        // are on different sides only if there is a broken link between them.
+        // A missing connection doesn't always mean a partition: acceptors never connect to each
+        // other, and neither do proposers. So merge the components that have no broken link between
+        // them.
         let mut sides: Vec<Nodes> = Vec::new();
         for component in components {
             let is_apart = |side: &Nodes| side.iter().any(|a| component.iter().any(|b| self.is_cut(*a, *b)));

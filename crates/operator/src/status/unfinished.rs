@@ -1,8 +1,8 @@
 //! Adjusts the cluster's status for an unfinished reconfiguration: some acceptor has voted for the
 //! next roster, but that roster isn't known to be in effect.
 //!
-//! Such a vote can't be withdrawn, and a new leader that finds it needs a quorum of both rosters
-//! (M5, M6). So the cluster may be unavailable even though a quorum of the current members is up.
+//! Such a vote can't be withdrawn, and a new leader that finds it in Phase 1 needs a quorum of both
+//! rosters. So the cluster may be unavailable even though a quorum of the current members is up.
 //! This module does no I/O.
 
 use synod_protocol::{AcceptorId, DiskId, Roster, Rosters, Voter};
@@ -24,7 +24,8 @@ impl<'a> UnfinishedChange<'a> {
 
     /// Corrects a status that has counted only the current roster.
     pub(super) fn amend(&self, status: &mut ClusterStatus) {
-        // If a leader was elected without finding the vote, the vote is obsolete.
+        // If there is a leader and it knows of no next roster, it was elected without finding the
+        // vote. The vote is then obsolete.
         if status.leader.is_some() && status.heir.is_none() {
             return;
         }
@@ -54,9 +55,9 @@ impl<'a> UnfinishedChange<'a> {
         ));
     }
 
-    /// Names the acceptors that would complete a quorum of `roster`, if it lacks one. `age` is the
-    /// word ("old" or "new") that distinguishes this roster's disks from those of the `other`
-    /// roster.
+    /// If too few acceptors of `roster` answer for a quorum, names the acceptors that the operator
+    /// should start. `age` is "old" or "new". It tells the operator which data directory is meant
+    /// if an acceptor has a different disk in the `other` roster.
     fn need(&self, roster: &Roster, other: &Roster, age: &str) -> Option<String> {
         let lacking = quorum(roster).saturating_sub(self.present(roster));
         if lacking == 0 {
@@ -65,8 +66,9 @@ impl<'a> UnfinishedChange<'a> {
         let disks = roster.disks.iter().map(|(id, disk)| (*id, *disk));
         let mut absent: Vec<Voter> = disks.filter(|voter| !self.voters.contains(voter)).collect();
 
-        // An acceptor runs with only one disk at a time, and the other roster may need its current
-        // disk. Prefer acceptors that don't have this conflict.
+        // An acceptor runs with only one disk at a time. Restarting it with this roster's disk
+        // could cost the other roster its quorum. So prefer to name acceptors that don't have this
+        // conflict.
         let is_free = |(id, _): &Voter| {
             self.spare(other) > 0
                 || other.disks.get(id).is_none_or(|disk| !self.voters.contains(&(*id, *disk)))

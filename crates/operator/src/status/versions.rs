@@ -1,6 +1,6 @@
-//! Collects the cluster version and the release of each process and gateway, and combines them with
-//! the status into the `Overview` that `synod status` prints. The same replies show why a learner's
-//! apply loop is stalled, and whether the cluster is loading.
+//! Collects the cluster version, and the software release that each process and gateway runs.
+//! Combines them with the status into the `Overview` that `synod status` prints. The same replies
+//! also show whether a learner is stalled, and whether the cluster is loading.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
@@ -19,8 +19,8 @@ use crate::restore::how_to_finish;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
 
-/// The only release whose gateways register with learners, but don't include their release in their
-/// card.
+/// The release to show for a gateway that doesn't name one in its *card*, the record with which it
+/// registers at the learners. Only this release sends such cards.
 const UNNAMED_RELEASE: &str = "0.1.0";
 
 /// The cluster version, and the release of each process and gateway that has answered.
@@ -29,7 +29,7 @@ const UNNAMED_RELEASE: &str = "0.1.0";
 pub struct Versions {
     /// The cluster version. Absent if no process has recorded one yet.
     pub cluster_version: Option<ClusterVersion>,
-    /// The version to which this release's `synod admin upgrade` raises the cluster.
+    /// The cluster version that `synod admin upgrade` of this release would set.
     pub newest_cluster_version: ClusterVersion,
     /// The features that become available after the upgrade.
     pub awaiting_upgrade: Vec<&'static str>,
@@ -143,11 +143,12 @@ pub async fn overview(cluster: &Cluster) -> Overview {
     Overview { status, versions, diagnosis, stalls, loading, assessment }
 }
 
-/// The information that the members' statuses and health reports lack, and that takes separate
-/// requests.
+/// The information that needs separate requests, because the members' statuses and health reports
+/// don't include it.
 pub(crate) struct Inventory {
     releases: Releases,
-    /// The unhealthy members that `etcdctl member add` has announced, each with the reason.
+    /// The unhealthy members that were added with `etcdctl member add` and don't vote yet, each
+    /// with the reason.
     announced: Vec<(String, String)>,
     /// The addresses in our cluster file at which other clusters answer, each with a description.
     other_clusters: Vec<(String, String)>,
@@ -219,8 +220,8 @@ async fn releases(cluster: &ScopedCluster) -> Releases {
                 releases.insert(node.to_string(), release);
                 obstacle
             }
-            // An unreachable observer doesn't block the upgrade: no quorum counts it, and it is
-            // refused if it comes back with an older release.
+            // An unreachable observer doesn't block the upgrade, because no quorum needs it. If it
+            // comes back with an older release, the members refuse its connections.
             Err(_) => (!is_observer).then_some("no answer"),
         };
         upgrade_blocked_by.extend(obstacle.map(|why| (node.to_string(), why.to_string())));
@@ -328,7 +329,8 @@ impl Display for Overview {
             )
         });
 
-        // Without a leader, every process would only report that there is no leader.
+        // List the unhealthy processes only while there is a leader. Otherwise, they would all just
+        // report that there is no leader.
         let mut unhealthy = String::new();
         if self.status.leader.is_some() && !self.diagnosis.unhealthy.is_empty() {
             unhealthy = format!(

@@ -13,8 +13,9 @@ use crate::status::{ClusterStatus, LaggingAcceptor, format_thousands};
 pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
     let mut problems = Vec::from_iter(down(facts));
     for LaggingAcceptor { id, slots } in &table.acceptors.behind {
-        // The lag is computed from replies that were sent at different moments, so it is only a
-        // warning. A check fails only if the acceptor itself reports a trouble.
+        // The lag is only a warning, because it is inexact: it is computed from replies that were
+        // sent at different moments. `synod status --check` fails only if the acceptor itself
+        // reports a problem.
         let text = format!("{id} is catching up: {} slots to go", format_thousands(*slots));
         problems.push(ProblemKind::Lagging.at(Impact::Warning, text).of([id]));
     }
@@ -78,7 +79,8 @@ fn trouble(facts: &Facts, node: NodeId) -> Option<String> {
     facts.notes.get(&node).or(reported).cloned().or_else(|| Some(evident?.to_string()))
 }
 
-/// Creates one problem for each distinct `reason`, which names all members that have that reason.
+/// Creates one problem for each distinct text that `reason` returns. The problem names all members
+/// with that text.
 fn grouped(
     facts: &Facts,
     kind: ProblemKind,

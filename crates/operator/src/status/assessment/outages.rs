@@ -23,8 +23,9 @@ pub(super) fn service(facts: &Facts, table: &ClusterStatus, topology: &Topology<
         .or_else(|| no_quorum(facts, table))
         .or_else(|| no_write_path(facts, table, topology));
 
-    // A read waits until the learner has applied the highest slot that has a vote. Without a
-    // leader, a learner that is behind that slot would wait forever.
+    // A read waits until the learner has applied the highest slot that has a vote. While writes are
+    // blocked, a learner that is behind that slot may wait forever. So only learners that have
+    // reached it count then.
     let highest_vote = acceptors(working).filter_map(|node| match facts.status(node) {
         Some(Status::Acceptor(acceptor)) => Some(acceptor.highest),
         _ => None,
@@ -54,8 +55,8 @@ pub(super) fn service(facts: &Facts, table: &ClusterStatus, topology: &Topology<
 }
 
 fn is_store_full(facts: &Facts, table: &ClusterStatus) -> bool {
-    // Ignore a learner whose quota differs from the current one. It may be partitioned from the
-    // others, and not know that the quota was raised.
+    // Count a learner's "no space" report only if the learner has the current quota. It may be
+    // partitioned from the others, and not know that the quota was raised.
     let has_refused = |node| {
         let Some(Status::Learner(learner)) = facts.status(node) else { return false };
         learner.total.map(|it| it.most_bytes) == table.total.map(|it| it.most_bytes)
