@@ -35,18 +35,18 @@
 //! 1. A Phase-1 quorum has promised c, and a Phase-2 quorum has voted for v in b. Such quorums
 //!    always share an acceptor.
 //! 2. That acceptor voted in b before it promised c, because it refuses b afterwards. It synced
+//!    the vote, so its promise reports that vote, or a later one in the same slot.
 //! 3. The leader of c proposes the value of the reported vote with the highest ballot. That ballot
 //!    is at least b. It is also below c, because the votes were reported before c proposed
 //!    anything. If it is b, the value is v, because a ballot has one leader, which proposes one
 //!    value per slot. If it is higher, the value is v by induction.
-//!    one value per slot. If it is higher, the value is v by induction.
+//!
 //! In step 2, an acceptor may instead report that the slot is already known to be chosen. The
 //! leader then proposes no new value for that slot. It may only fetch the chosen value, and resend
 //! that to acceptors that lack it. Part 6 explains this *held prefix*.
 //!
 //! A client's write is acknowledged only after a learner has applied its slot, and so only after it
 //! is chosen. Part 12 builds on this to show that no read is stale.
-//! leader then proposes no new value for that slot at all. Part 6 explains this *held prefix*.
 //!
 //! # Reading order
 //!
@@ -63,15 +63,15 @@
 //! | 10 | `proposer/src/leader/phase2.rs` | proposing values, and counting votes |
 //! | 11 | `learner/src/replication/log/in_order.rs` | applying slots in order |
 //! | 12 | `learner/src/read/quorum_read/rounds.rs` | linearizable reads |
+//!
 //! The code around these files decides when to campaign, what to batch and when to retransmit. It
 //! may delay or drop a message, as the network may, but the state of the core is private. The core
 //! trusts that code in two respects. It must start Phase 2 only once per ballot, and it must put
 //! each value into an Accept unchanged.
-//! may delay or drop a message, as the network may, but the state of the core is private.
 //!
 //! # What a first reading can skip
+//!
 //! The core mentions some extensions. Each item says how to read the code without one of them.
-//! The core mentions three extensions. Each item says how to read the code without one of them.
 //!
 //! - **Reconfiguration.** A *roster* lists the members. Assume that it never changes: `rosters.now`
 //!   is the only roster, and `rosters.heir`, the next one, is `None`.
