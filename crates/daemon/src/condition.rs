@@ -1,9 +1,9 @@
-//! The health of a role, and of a whole process. Readiness probes, etcd's Status and alarms, the
-//! metrics and `synod status` are all derived from it.
+//! Determines the health of a role, and of a whole process. Readiness probes, etcd's Status and
+//! alarms, the metrics and `synod status` are all derived from this health.
 //!
-//! The rule is that if every member reports itself as healthy, the cluster survives the loss of any
-//! one member. An acceptor is therefore healthy only while a leader receives its votes, even if its
-//! server answers requests normally.
+//! Health is defined so that a cluster of healthy members survives the loss of any one member. An
+//! acceptor is therefore healthy only while its vote *counts*, which means that a leader receives
+//! its votes. It isn't enough that its server answers requests normally.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,8 @@ pub struct RoleReport {
     pub status: Status,
     /// The rosters that the role knows.
     pub rosters: Rosters,
-    /// The delay that slow disks add to the votes of a quorum, as a proposer or learner sees it.
+    /// How much longer a quorum takes to vote because of slow disks. Proposers and learners report
+    /// this.
     #[doc(hidden)]
     pub disk_delay: Duration,
     /// The duration of a sync at each acceptor that has reported a slow disk.
@@ -56,8 +57,8 @@ impl RoleReport {
 pub(crate) struct Examiner {
     /// The last time at which a leader is known to have received this acceptor's votes.
     counted_at: Option<Duration>,
-    /// The last cluster that had a quorum and dialed this role as one of its members, and the time
-    /// at which it dialed.
+    /// The last working cluster (one with a quorum) that dialed this role and listed it as a
+    /// member, and the time at which it dialed.
     claim: Option<(ClusterId, Duration)>,
     files: FileCheck,
 }
@@ -80,14 +81,14 @@ impl Examiner {
         }
     }
 
-    /// The cluster that keeps dialing this role as one of its members, if there is one.
+    /// The cluster that has recently dialed this role and listed it as a member, if there is one.
     pub(crate) fn claimed_by(&self, now: Duration, network: &Network) -> Option<ClusterId> {
         let (cluster, at) = self.claim?;
         (now < at + Duration::from_millis(3 * network.cluster().tuning.reconnect_max_ms)).then_some(cluster)
     }
 
-    /// Returns the reason why this acceptor's vote doesn't count. Returns `None` during the grace
-    /// period after the vote last counted, and for other roles.
+    /// Returns the reason why this acceptor's vote doesn't count. Returns `None` if the vote has
+    /// counted within the grace period (`HEALTH_GRACE`), and for a proposer or learner.
     pub(crate) fn check_vote(
         &mut self,
         now: Duration,
@@ -96,17 +97,18 @@ impl Examiner {
     ) -> Option<&'static str> {
         let why = match role.votes_for()? {
             Ok(leader) if network.is_connected(leader) => {
-                // In a one-way partition, the acceptor hears a leader that doesn't receive its
-                // votes. The grace period then begins an election timeout after the last pong, as
-                // it does for a silent leader.
+                // In a one-way partition, the acceptor hears the leader, but the leader doesn't
+                // receive its votes. Unanswered pings reveal this. The vote stops counting one
+                // election timeout after the last reply to a ping, just as it does when the leader
+                // is silent.
                 let timeout = Duration::from_millis(network.cluster().tuning.election_timeout_ms);
                 let overdue = network.unanswered_for(now, leader).checked_sub(timeout);
                 let uncounted = overdue.map_or(Duration::ZERO, |overdue| overdue + STEADY_PING_INTERVAL);
                 self.counted_at = Some(now.saturating_sub(uncounted));
 
-                // Waiting for the connection to time out isn't enough: after an earlier partition,
-                // that timeout has doubled and exceeds the grace period. The duration of a slow
-                // sync is added because a pong may be queued behind this acceptor's own sync.
+                // Don't wait for the connection to time out, because that timeout doubles after a
+                // partition, and then exceeds the grace period. Do allow extra time for a slow
+                // sync, because the acceptor can't read the reply to its ping while it syncs.
                 return (uncounted > HEALTH_GRACE + network.slow_sync()).then_some(NO_LEADER);
             }
             Ok(_) => NO_LEADER,
@@ -154,7 +156,8 @@ impl Examiner {
 /// The health of a process: the problems of all of its roles.
 #[derive(Clone, Debug, Default)]
 pub struct Condition {
-    /// Each reason is a complete sentence that names its role.
+    /// The problems, each with its role. A problem's reason is a complete sentence that names the
+    /// role.
     troubles: Vec<(NodeId, Trouble)>,
     /// Whether the process runs an acceptor that has no problem.
     has_vote: bool,
@@ -164,14 +167,16 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Adds a role's report. The acceptor's report must be added first.
+    /// Adds a role's report. Add the acceptor's report first, because it affects how the other
+    /// reports are judged.
     pub(crate) fn add_report(&mut self, node: NodeId, mut report: RoleReport) {
         self.rosters.merge(&report.rosters);
         self.disk_delay = self.disk_delay.max(report.disk_delay);
         self.has_vote |= matches!(node, NodeId::Acceptor(_)) && report.troubles().is_empty();
 
-        // A server whose vote counts reaches the leader's host, which relays its requests. Its
-        // other roles therefore don't need a connection to a quorum.
+        // If this server's acceptor is healthy, the server can reach the leader's host, and that
+        // host can relay its requests. So its proposer and learner aren't cut off, even without a
+        // connection to a quorum.
         report.is_cut_off &= !self.has_vote;
         report.troubles().into_iter().for_each(|trouble| self.add(node, trouble));
     }
@@ -196,7 +201,7 @@ impl Condition {
         self.troubles.push((node, kind.because(format!("{node} isn't ready: {reason}"))));
     }
 
-    /// The delay that slow disks add to the votes of a quorum.
+    /// How much longer a quorum takes to vote because of slow disks.
     #[doc(hidden)]
     pub fn disk_delay(&self) -> Duration {
         self.disk_delay
@@ -207,14 +212,15 @@ impl Condition {
         self.troubles.iter().any(|(_, trouble)| trouble.kind == kind)
     }
 
-    /// The reasons of the problems for which `counts` returns true.
+    /// The reasons of the problems that the filter `counts` selects.
     pub(crate) fn reasons(&self, counts: impl Fn(NodeId, TroubleKind) -> bool) -> Vec<String> {
         let counted = self.troubles.iter().filter(|(node, trouble)| counts(*node, trouble.kind));
         counted.map(|(_, trouble)| trouble.reason.clone()).collect()
     }
 
-    /// The reasons why the cluster can't rely on this server, excluding the NOSPACE and CORRUPT
-    /// alarms. Roles that are waiting to be admitted or were removed are ignored.
+    /// The reasons why the cluster can't rely on this server, excluding etcd's NOSPACE and CORRUPT
+    /// alarms. Roles that aren't in the roster are ignored, because they have yet to join or were
+    /// removed.
     pub fn defects(&self) -> Vec<String> {
         let roster = &self.rosters.now;
         self.reasons(|node, kind| {

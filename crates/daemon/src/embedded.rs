@@ -1,5 +1,6 @@
-//! Runs a role inside another program, such as a test. The role gets a daemon's event loop and
-//! sockets, and nothing that belongs to a whole process: no flags, signals, log or data directory.
+//! Runs a role inside another program, such as a test. The role gets the same event loop and
+//! sockets as in a daemon. It gets no flags, signal handlers, log or data directory, because those
+//! belong to a whole process.
 
 use synod_process::Maintenance;
 use synod_protocol::role::Role;
@@ -28,7 +29,8 @@ where
 {
     let port = synod_link::Listener::from_listener(port).map_err(Failure::fatal)?;
     let listener = Listener::start(node, cluster.clone(), [].into(), port, MAX_HANDSHAKES);
-    // The loop batches its inputs only if it runs as a spawned task. See `event_loop`.
+    // The loop must run as a spawned task, or it wouldn't batch its inputs. `event_loop.rs`
+    // explains why.
     let running = tokio::spawn(EventLoop::new(node, cluster, role, storage).run(listener));
     running.await.map_err(Failure::fatal)?.map_err(Failure::from)
 }

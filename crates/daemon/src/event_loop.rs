@@ -1,18 +1,18 @@
 //! The event loop that drives one role. Each step collects all input that has arrived, runs the
 //! role, syncs the disk once, and writes once to each peer. This is group commit.
 //!
-//! Batching needs no delay, thanks to the order in which a current-thread runtime polls its tasks.
-//! One return from epoll wakes a reader task for each readable socket, before any reader runs. The
-//! first reader that sends an input wakes this loop, which is a task too, and is therefore queued
-//! *behind* the other readers. When the loop runs, those readers have emptied their sockets, and
-//! `try_recv` finds all inputs. During a sync, the next batch accumulates in the kernel.
+//! Batches form without an artificial delay, because a current-thread runtime runs its tasks in the
+//! order in which they were woken. Each socket has a reader task, and epoll wakes the readers of
+//! all readable sockets at once. The first reader that sends an input wakes this loop, which is
+//! also a task, and is therefore queued *behind* the other readers. By the time the loop runs, all
+//! inputs are in its inbox. During a sync, the next batch accumulates in the kernel.
 //!
-//! If no client is waiting for the role, the loop yields the CPU before each batch. Otherwise the
-//! scheduler may run it for milliseconds while a process that clients are waiting for is runnable.
-//! The loop doesn't yield before each event, because each yield may cost milliseconds too.
+//! If no client is waiting for the role, the loop yields the CPU before each batch. Otherwise it
+//! could occupy a core for milliseconds, and delay another process that clients are waiting for. It
+//! yields only once per batch, because a yield may also cost milliseconds.
 //!
-//! Upholds S3: after a disk error, the process exits without sending the step's messages. The loop
-//! only performs I/O, and leaves all protocol logic to [`Process`].
+//! After a disk error, the process exits without sending the step's messages (rule S3 of the
+//! specification). The loop only performs I/O, and leaves all protocol logic to [`Process`].
 
 mod alarm;
 mod scrubbing;
@@ -56,7 +56,7 @@ use waiting::Waiter;
 
 /// Maximum number of inputs in one batch, which bounds the delay of timers and writes.
 const BATCH_EVENTS: usize = 4_096;
-/// See [`EventLoop::drain_timeout`].
+/// The default of [`EventLoop::drain_timeout`].
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time between two attempts to make the cluster version durable.
 const VERSION_RETRY: Duration = Duration::from_millis(500);
@@ -93,7 +93,7 @@ pub(crate) struct EventLoop<R: Role, D> {
     examiner: Examiner,
     /// `None` if the role has no data directory.
     scrubber: Option<Scrubber>,
-    /// The start ids recorded in the data directory. Empty except for a server's acceptor.
+    /// The random ids of the latest starts (see `starts.rs`). Only a server's acceptor has any.
     starts: Starts,
     watchdog: Watchdog,
     /// The cluster that this role's server belongs to. `None` outside a server that stores data.
@@ -146,7 +146,7 @@ where
         }
     }
 
-    /// Restricts the role to the cluster that its server's data belongs to. Call this method first.
+    /// Restricts the role to the cluster of its server. Call this right after `new`.
     pub(crate) fn tie_to_server(&mut self, server: Arc<Affiliation>) {
         self.process.network.tie_to_server(server.name().clone(), server.own());
         self.server = Some(server);
@@ -159,13 +159,15 @@ where
     /// Sets the data directory that the loop monitors, and in which it records the cluster version.
     pub(crate) fn set_data_dir(&mut self, data: Option<DataDir>) {
         if let (Some(data), Some(_), NodeId::Acceptor(_)) = (&data, &self.server, self.process.network.node) {
-            // A full disk must not prevent the start. Without start ids, peers are only stricter.
+            // Start even if the disk is full. The start ids only help peers to accept this
+            // directory after they have seen an old copy of it, so it is safe to have none.
             self.starts = starts::add(&data.directory()).unwrap_or_default();
         }
         self.data = data;
     }
 
-    /// Initializes the placement from the cluster file and the edits saved in the data directory.
+    /// Initializes the placement (sites and leader priorities) from the cluster file and saved
+    /// edits.
     pub(crate) fn resume_placement(&mut self, file: Placement) {
         self.recorded_edits =
             self.data.as_ref().map(|data| placement::read(&data.directory())).unwrap_or_default();
@@ -201,16 +203,15 @@ where
     ) {
         self.recorded_version = recorded;
 
-        // The file doesn't name its cluster, so it is trusted only next to a cluster's data.
-        // Otherwise it may be left over from another cluster, and must not upgrade the cluster that
-        // this role joins.
+        // The file may be left over from another cluster, and its version must not upgrade the
+        // cluster that this role joins. So trust it only if the role's data already has a cluster.
         let has_cluster = self.process.role.stored_cluster().is_some();
         let version = if has_cluster { version.max(recorded) } else { version };
         version.into_iter().for_each(|version| self.process.network.raise_cluster_version(version));
     }
 
-    /// Overwrites a leftover `cluster-version` file as soon as the role has joined a cluster,
-    /// because the next start would trust that file.
+    /// Overwrites a `cluster-version` file that is left over from another cluster. This must happen
+    /// as soon as the role has joined a cluster, because the next start would trust the file.
     #[cold]
     fn replace_leftover_version(&mut self, now: Duration) -> Result<(), Halt> {
         if self.process.role.stored_cluster().is_none() {
@@ -220,8 +221,9 @@ where
         self.keep_cluster_version(now)
     }
 
-    /// Enforces a raised cluster version before any message of the current batch is sent. A slot
-    /// must never reach a learner that doesn't support the slot's version (S7).
+    /// Disconnects the peers that don't support the raised cluster version, and records the
+    /// version. Call this before sending the batch, so that no learner gets a slot that it can't
+    /// apply (S7).
     #[cold]
     fn raise_cluster_version(&mut self, now: Duration) -> Result<(), Halt> {
         self.version = self.process.network.cluster_version();
@@ -229,8 +231,8 @@ where
         self.keep_cluster_version(now)
     }
 
-    /// Makes the cluster version durable, or schedules a retry. Peers know the version too, so a
-    /// full disk needn't stop this process.
+    /// Makes the cluster version durable, or schedules a retry. A full disk doesn't stop the
+    /// process, because it could learn the version from its peers again.
     #[cold]
     fn keep_cluster_version(&mut self, now: Duration) -> Result<(), Halt> {
         let Some(version) = self.version else { return Ok(()) };
@@ -259,8 +261,9 @@ where
         self.run_until_reopened(listener).await.map(drop)
     }
 
-    /// Like `run`, but also ends when the storage asks to be reopened. In that case it returns the
-    /// listener, which holds new connections and answers probes as it does during startup.
+    /// Like `run`, but also ends when the storage asks to be reopened, and then returns the
+    /// listener. Until the next loop starts, the listener answers health probes and makes new
+    /// connections wait.
     pub(crate) async fn run_until_reopened(mut self, listener: Listener) -> Result<Option<Listener>, Halt> {
         self.process.coalesce_timers(host::unix_time().saturating_sub(self.recorder.start().elapsed()));
         self.step(Some(Input::Event(HostEvent::Start.into())))?;
@@ -272,8 +275,8 @@ where
             let has_work =
                 waiter.is_outdated(wake_at) && self.process.has_due_timer(self.recorder.start().elapsed());
             let first = if has_work {
-                // The runtime's timer would round up to the next millisecond. Yielding lets the
-                // readers run first.
+                // A timer is already due, so don't sleep: tokio would round the delay up to a
+                // millisecond. Only yield, so that the reader tasks can deliver their inputs first.
                 tokio::task::yield_now().await;
                 self.inbox.try_recv().ok()
             } else {
@@ -357,7 +360,7 @@ where
         self.disk.on_flushed(&mut self.process.role, local_queues);
     }
 
-    /// Runs the queued chores, and flushes their replies to the peers.
+    /// Runs the queued chores, which are work for the daemon rather than the role, such as reports.
     fn run_chores(&mut self, now: Duration) -> Result<(), Halt> {
         std::mem::take(&mut self.chores).into_iter().try_for_each(|chore| self.run_chore(now, chore))?;
         self.flush();
@@ -378,7 +381,8 @@ where
             let Some(input) = first.take().or_else(|| self.inbox.try_recv().ok()) else { break };
             let event = match input {
                 Input::Message { from: (node, connection), message, bytes, credit } => {
-                    // Returning the credit early is safe, because no reader runs during this step.
+                    // `credit` lets the connection's reader read more. It can be returned before
+                    // the message is handled, because no reader runs during this step.
                     drop(credit);
                     self.received_bytes += u64::from(bytes);
                     self.recorder.received(node, &message);
@@ -460,7 +464,7 @@ where
         }
     }
 
-    /// Sends the output of a batch whose records are durable.
+    /// Sends the output of a batch, after the batch's records have become durable.
     fn send(&mut self, done: StepOutput) -> Result<(), Halt> {
         if self.version != self.process.network.cluster_version() {
             self.raise_cluster_version(done.at)?;
@@ -495,7 +499,8 @@ where
         if let Some(server) = &self.server
             && let Some(own) = Profile::of(&self.process.network.members())
         {
-            // `server_cluster` has already checked the clusters found on disk at startup.
+            // If the role has newly joined a cluster, a server without a cluster adopts that one.
+            // Otherwise only update the roster: `server_cluster.rs` handles clusters found on disk.
             if self.had_cluster { server.learn(&own) } else { server.bind(&own) }
         }
 
@@ -509,8 +514,8 @@ where
             self.transport.execute(command, |dialed| {
                 let network = &self.process.network;
                 let mut own = Introduction { starts: self.starts.clone(), ..network.introduction(dialed) };
-                // An acceptor dials no quorum, so in its reply this flag means that it has a
-                // leader.
+                // An acceptor never connects to a quorum. So when it replies to a peer, it sets
+                // `has_quorum` if it is voting for a connected leader.
                 if let (None, Some(vote)) = (dialed, self.process.role.votes_for()) {
                     own.has_quorum = vote.is_ok_and(|leader| network.is_connected(leader));
                 }
@@ -541,7 +546,7 @@ where
                 );
                 let max_bytes = self.transport.cluster().tuning.peer_queue_bytes;
                 self.transport.write(viewer, |outbox| {
-                    // A peer that doesn't read its replies gets no more.
+                    // Drop the reply if the peer isn't reading, so that its queue stays bounded.
                     if outbox.queued_bytes() as u64 <= max_bytes {
                         outbox.push_trace(&events);
                     }
@@ -621,7 +626,7 @@ where
                     tick.repeat_soon();
                 }
             }
-            // The HTTP client may have left.
+            // The HTTP client may have disconnected, so a failure to reply is ignored.
             Chore::Scrape(reply) => drop(reply.send(self.metrics_snapshot()?)),
             Chore::Examine(reply) => drop(reply.send(self.examine(now)?)),
             Chore::Verify(reply) => drop(reply.send(self.verify_files()?)),
@@ -652,8 +657,7 @@ where
         Ok(())
     }
 
-    /// Runs a batch with a single request from `client`, which has no connection. The client's
-    /// earlier requests are cancelled.
+    /// Runs a batch with a single request from `client`, the internal client of readiness probes.
     fn read_as(&mut self, client: NodeId, request: &Message) -> Result<(), Halt> {
         let role = &mut self.process.role;
         let start = self.recorder.start();
@@ -695,7 +699,7 @@ where
             .on_message(ClientId(0).into(), request, &mut effects)
             .expect("every client may ask this");
 
-        // Other output is discarded: the client has no connection, and its request changes nothing.
+        // Keep only the status. The request changes nothing, so other output can be discarded.
         let released = effects.release_all(&mut self.disk);
         let (released, _control) =
             released.map_err(|error| self.storage_failure("answer for its status", &error))?;
@@ -758,7 +762,7 @@ where
     }
 }
 
-/// Converts a message that carries no slot values into the type that the role receives.
+/// Converts a request into the role's own message type. The request must contain no slot values.
 fn as_received<M: Payload>(message: &Message) -> M {
     let mut frame = Vec::new();
     wire::encode_frame(message, &mut frame, &mut |_| {});

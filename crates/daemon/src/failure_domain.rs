@@ -1,5 +1,6 @@
-//! Identifies the process and the host in which a role runs. Addresses can't show which members
-//! fail together, because one host may have several names, and one server several ports.
+//! Identifies the process and the host in which a role runs, to show which members would fail
+//! together. Their addresses can't show that, because one host may have several names, and one
+//! server may have several ports.
 
 use std::fs;
 use std::sync::LazyLock;
@@ -20,10 +21,10 @@ pub(crate) fn current() -> FailureDomain {
 }
 
 /// A hash of the machine's identity and the network namespace, so that each container or pod counts
-/// as a separate host. Returns `None` outside Linux, which alone has these files.
+/// as a separate host. Returns `None` on systems other than Linux, which lack these files.
 fn host_id() -> Option<u128> {
-    // The sandbox of our systemd units hides the boot id, so the machine id is the fallback. It is
-    // combined with the host name, because cloned images may share a machine id.
+    // Prefer the boot id. The sandbox of Synod's systemd units hides it, so fall back to the
+    // machine id. Add the host name to that id, because cloned images may share a machine id.
     let machine = fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .or_else(|_| fs::read_to_string("/etc/machine-id").map(|id| id + &own_name()));
     let network = fs::read_link("/proc/self/ns/net").ok()?;

@@ -1,7 +1,7 @@
 //! Checks the files that a process would need at its next start: its cluster file and certificates.
 //!
-//! A running process has learned the members and holds open connections, so it can look healthy
-//! long after these files have become useless.
+//! A running process doesn't depend on these files, because it has learned the members and holds
+//! open connections. Without this check, a broken file could go unnoticed until a restart fails.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const MAX_AGE: Duration = Duration::from_secs(2);
 
 static CLUSTER_FILE: OnceLock<TrackedFile> = OnceLock::new();
 
-/// The flags and overrides with which this process loaded its cluster file, and the result.
+/// How this process loaded its cluster file at startup, and the cluster that the file described.
 struct TrackedFile {
     flags: ClusterFlags,
     overrides: Vec<Override>,
@@ -27,7 +27,7 @@ struct TrackedFile {
 
 /// Registers this process's cluster file, so that health reports reflect later changes to the file.
 pub fn track_cluster_file(flags: &ClusterFlags, overrides: Vec<Override>, loaded: &Cluster) {
-    // Reading a pipe again could block.
+    // Track only a regular file. The path may be a pipe, and reading a pipe again could block.
     if flags.cluster.as_ref().is_some_and(|path| path.is_file()) {
         CLUSTER_FILE.get_or_init(|| TrackedFile {
             flags: flags.clone(),
@@ -45,12 +45,14 @@ impl TrackedFile {
             return Err("its [limits] have changed, so the other members would refuse this process".into());
         }
 
-        // A process that has joined with `--listen` may never have been in its file.
+        // Complain only if the process was listed at startup. A process that has joined with
+        // `--listen` may never have been in its file.
         if file.address(node).is_none() && self.at_start.address(node).is_some() {
             return Err("it no longer lists this process".into());
         }
 
-        // The file determines the directory of the certificates, and the names that they must have.
+        // Check that the certificates still load. The cluster file determines their directory, and
+        // the names that they must contain.
         synod_link::certificate_expiry(&file, node).map_err(|error| error.to_string())?;
         Ok(file)
     }
@@ -64,8 +66,8 @@ pub(crate) struct FileCheck {
     cluster: Option<Result<Cluster, String>>,
     peer: Option<CertificateFault>,
     gateway: Option<CertificateFault>,
-    /// Whether this role's own peer certificate has ever passed the checks that the role applies to
-    /// the certificates of its peers.
+    /// Whether this role's certificate has ever passed the checks that the role applies to its
+    /// peers' certificates.
     has_passed_own_rules: bool,
 }
 
@@ -75,8 +77,9 @@ impl FileCheck {
             return;
         }
 
-        // Peers may be configured with other CAs or allowed names. A certificate that fails this
-        // role's own checks is therefore a fault only if an earlier certificate passed them.
+        // To predict whether peers would accept this role's certificate, check it as if it were a
+        // peer's. A failure alone proves nothing, because peers may be configured with other CAs or
+        // allowed names. So report a fault only if an earlier certificate passed the check.
         let refusal = synod_link::refusal_by_own_rules(network.cluster(), network.node);
         let has_passed_own_rules = self.has_passed_own_rules || refusal.is_none();
         let has_peers = network.cluster().addresses().len() > 1;
@@ -92,8 +95,8 @@ impl FileCheck {
         };
     }
 
-    /// Runs the first check, even if no report is requested. Later checks are compared with this
-    /// one.
+    /// Runs the first check, even if no report is requested. This records whether the original
+    /// certificate passes, so that a bad renewal can be detected later.
     pub(crate) fn begin(&mut self, now: Duration, network: &Network) {
         if self.valid_until.is_zero() {
             self.refresh(now, network);
@@ -106,8 +109,9 @@ impl FileCheck {
         let problem = match self.peer.as_ref()? {
             CertificateFault::Expired(_) => RoleProblem::ExpiredCertificate,
             CertificateFault::Refused(_) => RoleProblem::RefusedCertificate,
-            // The process keeps its working credentials. A bad file that was copied to all members
-            // must not take them all out of a load balancer.
+            // The process still uses its old, working credentials, so it isn't locked out. If this
+            // counted as a problem, copying one bad file to all members would take them all out of
+            // a load balancer.
             CertificateFault::Unloadable(_) | CertificateFault::DeferredTrust => return None,
         };
         (network.cluster().addresses().len() > 1).then_some(problem)
@@ -120,7 +124,8 @@ impl FileCheck {
     }
 
     pub(crate) fn report(&self, network: &Network) -> FileReport {
-        // An acceptor doesn't dial other members, and a member in etcd mode maintains its own file.
+        // Find the members that the cluster file lacks. That doesn't matter to an acceptor, which
+        // is dialed by the others, or in etcd mode, where the member updates its own file.
         let needs_file = !matches!(network.node, NodeId::Acceptor(_))
             && Deployment::of(&network.cluster().name) != Deployment::LikeEtcd;
         let unlisted = match self.cluster.as_ref().map(Result::as_ref).transpose() {
@@ -128,7 +133,8 @@ impl FileCheck {
             Ok(_) | Err(_) => Vec::new(),
         };
 
-        // A server starts none of its roles if it can't load its gateway's certificates.
+        // If the gateway's certificates can't be loaded, the server would start none of its roles.
+        // So this fault is also reported as a fault of the role's own certificate.
         let of_gateway = self.gateway.as_ref().filter(|it| matches!(it, CertificateFault::Unloadable(_)));
         let of_gateway = of_gateway.map(|fault| format!("in its gateway, {fault}"));
 

@@ -1,13 +1,16 @@
 //! The flight recorder: a trace of the messages that this process has recently sent and received.
 //!
-//! The recorder is always on, so the trace is available after a failure. It has two ring buffers of
-//! fixed size. The ring for events about slots covers a few seconds under load. The ring for rarer
-//! events covers hours, so load never evicts an election. [`MessageSummary`] summarizes each
-//! message and selects its ring. Keys and values are never recorded. Control messages have a third
-//! ring.
+//! The recorder is always on, so the trace is available after a failure. [`MessageSummary`]
+//! summarizes each message. Keys and values are never recorded. There are three ring buffers of
+//! fixed size:
 //!
-//! The clock is read once per batch, and once more around its sync, and nothing is allocated per
-//! message. A process that halts exits at once, so its last events are only in its log.
+//! - Events about slots. Under load, this ring covers a few seconds.
+//! - Rarer events, such as elections. This ring covers hours, because load doesn't evict them.
+//! - Control messages (see `controls.rs`).
+//!
+//! Recording is cheap: it needs only a few clock readings per batch, and allocates nothing per
+//! message. The trace is lost when the process exits, so the last events before a halt are only in
+//! the process's log.
 
 mod controls;
 
@@ -114,7 +117,7 @@ impl FlightRecorder {
         self.controls.record(self.now_us, to, true, control);
     }
 
-    /// Answers a request for the control messages.
+    /// Returns the recorded control messages.
     pub(crate) fn report_controls(&self) -> Vec<ControlEvent> {
         self.controls.report(self.now_us)
     }
@@ -152,8 +155,9 @@ impl FlightRecorder {
         });
 
         let (mut events, mut upto) = (Vec::new(), self.seq);
-        // Commands don't name a slot, so a request for a slot doesn't match them. The last commands
-        // that arrived before an Accept are reported with that Accept.
+        // Messages with clients' commands name no slot, so the filter drops them when a slot is
+        // requested. To show where a slot's commands came from, remember the last such message, and
+        // report it just before the next Accept.
         let mut commands = None;
         for event in in_order {
             if !is_wanted(ask, event) {
@@ -207,8 +211,8 @@ impl FlightRecorder {
         push(&mut self.slot_events, SLOT_RING_EVENTS, event);
     }
 
-    /// Records a rare event, unless it repeats the latest event of the same peer. Reports of a full
-    /// disk, for example, are repeated.
+    /// Records a rare event, unless it repeats the latest event of the same peer. Otherwise
+    /// repeated messages, such as the reports of a full disk, would fill the ring.
     fn record_rare_event(&mut self, peer: NodeId, what: TraceEventKind) {
         let latest = self.rare_events.iter().rev().take(DEDUP_WINDOW).find(|event| event.peer == peer);
         if latest.is_none_or(|event| event.what != what) {
@@ -242,8 +246,8 @@ impl FlightRecorder {
                 self.in_flight.pop_front();
             }
         } else if let MessageSummary::Prepare { .. } = summary {
-            // This proposer has lost its leadership, and another leader may have completed these
-            // slots.
+            // A Prepare means that this proposer has lost its leadership. Stop timing its slots,
+            // because another leader may have completed them.
             self.in_flight.clear();
         }
     }

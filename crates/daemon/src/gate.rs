@@ -9,7 +9,7 @@ use synod_protocol::NodeId;
 use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::transport::handshake::HandshakeRefusal;
 
-/// An inbound peer that has sent a hello.
+/// A peer that has connected, and has sent its hello (the first message of the handshake).
 #[derive(Clone, Debug)]
 pub struct Caller {
     /// The identity that the peer claims.
@@ -25,7 +25,8 @@ pub struct Caller {
 /// The access that an inbound peer is granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// The peer may do everything that its role, or an operator, may do.
+    /// The peer has no restrictions beyond those of its role. A client may do all that an operator
+    /// may.
     Full,
     /// The peer is treated as an unauthenticated client.
     Anonymous,
@@ -42,7 +43,7 @@ pub trait Gate: Send + Sync {
     /// `dialed`.
     fn shows_metrics(&self, address: IpAddr, dialed: IpAddr) -> bool;
 
-    /// The public information that accompanies the reply to any request for the roster. `trailer`
-    /// is the optional last part of that request.
+    /// The public information that this server adds to its reply when any peer asks for the roster.
+    /// `trailer` is the optional last part of the peer's request.
     fn facts(&self, trailer: Option<Trailer>) -> BoxFuture<'_, PublicFacts>;
 }

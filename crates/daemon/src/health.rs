@@ -1,8 +1,12 @@
 //! Detects gray failures, in which a disk, this process or a peer is slow but still working.
 //!
-//! Only the last few seconds are considered, so a symptom appears and disappears soon after its
-//! cause. The log, the metrics and `synod status` all show the same symptoms. Symptoms are only
-//! diagnostics. The rules by which a slow leader steps down are in `synod-proposer`.
+//! The result is a list of *symptoms*, which the log, the metrics and `synod status` show. Only the
+//! last few seconds are considered, so a symptom appears and disappears soon after its cause.
+//! Symptoms are only diagnostics. The rules by which a slow leader steps down are in
+//! `synod-proposer`.
+//!
+//! A watchdog thread periodically sends the event loop a *tick*. The *lag* is how late the loop
+//! handles that tick.
 
 pub(crate) mod watchdog;
 
@@ -17,11 +21,11 @@ use tracing::{info, warn};
 /// How long a sync counts as recent. A symptom must also be absent for this long before its end is
 /// logged.
 const WINDOW: Duration = Duration::from_secs(5);
-/// A disk is slow if most recent syncs take this long.
+/// A disk is slow if the median of the recent syncs takes this long.
 const SLOW_SYNC: Duration = Duration::from_millis(50);
 /// A single sync indicates a slow disk only if it takes at least this long.
 const VERY_SLOW_SYNC: Duration = Duration::from_secs(1);
-/// The lag is the mean over this many ticks.
+/// The mean lag is computed over this many ticks.
 const LAG_TICKS: u32 = 16;
 /// A process is slow if its mean lag is this long.
 const SLOW_LAG: Duration = Duration::from_millis(15);
@@ -31,9 +35,10 @@ const MAX_LAG: Duration = Duration::from_millis(100);
 /// A process that is starved of CPU also waits for the CPU during its syncs. A sync that takes up
 /// to this many times the mean CPU wait therefore doesn't indicate a slow disk.
 const WAITS_PER_SYNC: u32 = 4;
-/// A peer is slow if its round-trip time exceeds twice the usual time plus this margin.
+/// A peer is slow if its round-trip time exceeds `2 * usual + SLOW_ROUND_TRIP_MARGIN`.
 const SLOW_ROUND_TRIP_MARGIN: Duration = Duration::from_millis(50);
-/// The upper limit for the usual round-trip time, even on a link that has never been faster.
+/// The usual round-trip time of a link is its shortest measured one, but at most this value. The
+/// cap detects a link that has been slow from the start.
 const MAX_USUAL_ROUND_TRIP: Duration = Duration::from_millis(250);
 /// A peer is unreachable if a ping is unanswered for this long plus two round trips.
 const MAX_PING_WAIT: Duration = Duration::from_secs(2);
@@ -75,7 +80,8 @@ impl HealthMonitor {
         self.syncs.retain(|(at, _)| now < *at + WINDOW);
         self.syncs.extend(mean.or(probe).map(|took| (now, took)));
 
-        // A tick may wait for two syncs: the sync in progress, and the sync of its own batch.
+        // Don't blame the process for time spent on the disk. A tick may wait for two syncs: the
+        // sync in progress, and the sync of its own batch.
         let longest = Duration::from_micros(new.quantile_us(1.0).unwrap_or(0));
         self.lags.push_front(lag.saturating_sub(2 * longest).max(cpu_wait));
         self.lags.truncate(LAG_TICKS as usize);
@@ -95,8 +101,9 @@ impl HealthMonitor {
         self.syncs.iter().map(|(_, took)| *took).max()
     }
 
-    /// The symptom of this process or its disk, if any. A slow disk takes precedence, because it
-    /// also causes lag, unless waiting for a CPU explains the slow syncs.
+    /// The symptom of this process or its disk, if any. A slow disk also causes lag, so it is
+    /// reported in preference to a slow process. The exception is when waiting for a CPU explains
+    /// the slow syncs.
     fn own_symptom(&self) -> Option<Symptom> {
         let mut syncs: Vec<Duration> = self.syncs.iter().map(|(_, took)| *took).collect();
         syncs.sort_unstable();
@@ -126,13 +133,15 @@ impl HealthMonitor {
                 return Some(Symptom::Unreachable(peer));
             }
 
-            // A short queueing delay may come from one large message, and is ignored. A long delay
-            // indicates a link with too little bandwidth.
+            // Pings may be queued behind large messages. Ignore a short delay, which one such
+            // message can cause. Count a long delay as round-trip time, because the link then has
+            // too little bandwidth.
             let queued = Some(network.queueing_delay(now, peer)).filter(|delay| *delay > MAX_PING_WAIT);
             let trip = trip.max(queued.unwrap_or_default());
             let usual = network.shortest_round_trip(peer)?;
 
-            // A slow process reads every pong late, so it can't judge its peers.
+            // If this process is slow itself, it reads the replies to its pings late. So it doesn't
+            // report its peers as slow.
             let is_slow =
                 own.is_none() && trip > 2 * usual.min(MAX_USUAL_ROUND_TRIP) + SLOW_ROUND_TRIP_MARGIN;
             let (round_trip_ms, usual_ms) = (trip.as_millis() as u64, usual.as_millis() as u64);
@@ -142,8 +151,8 @@ impl HealthMonitor {
         own.into_iter().chain(links).collect()
     }
 
-    /// Logs the symptoms that have begun or ended. Connections that are down are left out, because
-    /// the code that dials them logs them.
+    /// Logs the symptoms that have begun or ended. Disconnected peers are left out, because the
+    /// dialer already logs them.
     pub(crate) fn log_changes(&mut self, now: Duration, network: &Network) {
         for symptom in self.symptoms(now, network) {
             let is_down = symptom.peer().is_some_and(|peer| !network.is_connected(peer));

@@ -2,7 +2,9 @@
 //! `/readyz` for readiness probes.
 //!
 //! The pages never contain keys or values. Probes need no authentication. Metrics are served only
-//! to this host, over TLS, or with `--insecure`. There is no separate port or thread, so a process
+//! if the client is on this host, or uses TLS, or if the process runs with `--insecure`.
+//!
+//! HTTP has no port or thread of its own, so an answer shows that the process is working. A process
 //! that doesn't answer within a minute is stuck.
 
 use std::convert::Infallible;
@@ -20,8 +22,9 @@ use synod_protocol::cluster::Protection;
 
 use crate::probes::Probes;
 
-/// Answers one request. `hosts` lists names of this host in addition to those in the cluster file.
-/// `is_barred` means that the server's gate denies this client access to the metrics.
+/// Answers one request. `hosts` are the names that the `Host` header may contain, in addition to
+/// those in the cluster file. `is_barred` means that the server denies this client access to the
+/// metrics (see `Gate::shows_metrics`).
 pub(crate) async fn serve(
     cluster: &Cluster,
     hosts: &[String],
@@ -32,7 +35,8 @@ pub(crate) async fn serve(
 ) {
     let is_encrypted = stream.reader().is_encrypted();
     let is_open = cluster.protection == Protection::Insecure;
-    // When a local client connects to the host's external address, that is its source address too.
+    // A client on this host may connect to the host's external address instead of the loopback
+    // address. Both ends of the connection then have the same IP address.
     let is_own = stream.writer().local_address().is_ok_and(|own| own.ip() == address.ip());
     let is_local = !is_encrypted && (address.ip().to_canonical().is_loopback() || is_own && !is_open);
     let is_trusted = is_encrypted || is_local || is_open;
@@ -57,7 +61,8 @@ pub(crate) async fn serve(
     let _ = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
 }
 
-/// Whether the request names a foreign host, as a browser page does after DNS rebinding.
+/// Whether the request names a host other than this one. A web page that attacks this port by DNS
+/// rebinding sends such requests.
 fn is_foreign<B>(request: &Request<B>, cluster: &Cluster, allowed: &[String]) -> bool {
     let addresses = || cluster.nodes().chain(cluster.observers()).map(|(_, address)| address);
     let name = host_check::own_name();

@@ -25,7 +25,7 @@ pub(crate) type Peer = (NodeId, ConnectionId);
 /// An input for the event loop. Inputs are handled in the order of arrival.
 pub(crate) enum Input<M> {
     /// A message and its size. `credit` is the message's share of the connection's flow-control
-    /// window, and is released when the message is handled.
+    /// window. Dropping it lets the connection's reader read more.
     Message {
         from: Peer,
         message: M,
@@ -36,14 +36,15 @@ pub(crate) enum Input<M> {
     Control(Peer, Box<Control>, OwnedSemaphorePermit),
     /// An event that is passed to the `Process` unchanged.
     Event(Box<HostEvent<M>>),
-    /// A greeting has arrived. The address is the peer's on an inbound connection, and `None` if
-    /// the greeting is the reply on an outbound connection.
+    /// A greeting (the first frame of a handshake) has arrived. On an inbound connection, the
+    /// address is the peer's. On an outbound connection, the greeting is the peer's reply, and the
+    /// address is `None`.
     Greeted(ConnectionId, Option<SocketAddr>, Box<Greeting>, Box<PendingLink>),
     /// A peer's keepalive ping.
     Ping(Peer),
     /// A peer's reply to a keepalive ping.
     Pong(ConnectionId),
-    /// A frame is arriving slowly.
+    /// Another part of a slowly arriving frame was received, which shows that the peer is alive.
     Progress(ConnectionId),
     /// A full socket has become writable.
     Writable(Peer),
@@ -61,7 +62,7 @@ pub(crate) enum Chore {
     ReportVersions(Peer, OwnedSemaphorePermit),
     /// A client without a cluster file asks for the settings that it needs.
     ReportSettings(Peer, OwnedSemaphorePermit),
-    /// A peer asks for the recent health and the placement.
+    /// A peer asks for the health report, which also includes the sites and leader priorities.
     ReportHealth(Peer, OwnedSemaphorePermit),
     /// Serves a [`Control::Defragment`].
     Defragment(Peer, Slot, OwnedSemaphorePermit),
@@ -69,10 +70,10 @@ pub(crate) enum Chore {
     ReportControls(Peer, OwnedSemaphorePermit),
     /// The watchdog measures how promptly the loop runs.
     Tick(Tick),
-    /// A probe asks for the role's condition.
+    /// A health probe asks for the role's health.
     Examine(oneshot::Sender<crate::condition::RoleReport>),
-    /// Verifies the role's files unless they are known to be corrupt, and replies whether they are
-    /// intact.
+    /// Checks the role's files for corruption, and replies whether they are intact. The check is
+    /// skipped while a repair is already in progress.
     Verify(oneshot::Sender<bool>),
     /// A scrape needs a snapshot of the metrics.
     Scrape(oneshot::Sender<MetricsSnapshot>),
@@ -82,8 +83,9 @@ pub(crate) enum Chore {
     Refused(String),
     /// A user has sent a request that is allowed only with the cluster's own client certificate.
     Forbidden(Actor),
-    /// The server suspects that this role's roster is stale, for example because another role has
-    /// found a successor of the cluster. The role should ask all known addresses for their rosters.
+    /// Makes the role ask all known addresses for their rosters. The server sends this if it
+    /// suspects that the role's roster is stale, for example because another role has found a
+    /// successor of the cluster.
     LookAround,
     /// A peer has sent a malformed frame.
     Garbage(NodeId, LinkError),
@@ -126,7 +128,7 @@ pub(crate) enum Inbound {
     Chore(Chore),
 }
 
-/// The route to a role's event loop.
+/// How the listener reaches a role's event loop, or why it can't.
 pub(crate) enum Route {
     /// The role is loading its data.
     Loading,

@@ -1,4 +1,5 @@
-//! Sizes the response budget, caches and buffers of a process according to its memory limit.
+//! Sizes the caches, the buffers and the response budget of a process according to its memory
+//! limit. The response budget limits the data in all responses that are in flight.
 
 use synod_console::memory::MemoryGauge;
 use synod_link::host;
@@ -7,10 +8,11 @@ use synod_protocol::cluster::Settings;
 
 /// The memory that a process needs apart from its responses.
 const BASE_MEMORY_BYTES: u64 = 64 << 20;
-/// Responses may use a third of the memory above `BASE_MEMORY_BYTES`. The budget counts the data in
-/// the responses, which is in memory twice while it is encoded.
+/// The bytes of memory needed per byte of the response budget. The 3 limits responses to a third of
+/// the memory above `BASE_MEMORY_BYTES`. The 2 is there because a response's data is in memory
+/// twice while it is encoded.
 const MEMORY_PER_DATA_BYTE: u64 = 3 * 2;
-/// The smallest budget. The largest value fits into it.
+/// The smallest response budget. It is large enough for the largest value.
 const MIN_BUDGET_BYTES: u64 = 8 << 20;
 
 /// The total bytes of data that responses in flight may contain, in a process with this memory
@@ -19,8 +21,9 @@ pub fn response_budget_bytes(memory_bytes: u64) -> u64 {
     (memory_bytes.saturating_sub(BASE_MEMORY_BYTES) / MEMORY_PER_DATA_BYTE).max(MIN_BUDGET_BYTES)
 }
 
-/// The memory gauge of this process. Virtual hosts share one process, and their runs must be
-/// deterministic, so their gauges use only the `memory_bytes` setting and measure nothing.
+/// The gauge that reports this process's memory use and limit. In a virtual-time test, the gauge
+/// only reports the `memory_bytes` setting and measures nothing, because all simulated hosts share
+/// one process, and the test must be deterministic.
 pub fn memory_gauge(settings: &Settings) -> MemoryGauge {
     if host::is_virtual() {
         MemoryGauge::unmeasured(settings.memory_bytes)

@@ -1,5 +1,5 @@
-//! Answers health probes and metrics scrapes for a whole process, which is either a daemon with one
-//! role or a server with several.
+//! Answers health probes (HTTP requests such as `/readyz`) and metrics scrapes for a whole process.
+//! The process is either a daemon with one role or a server with several.
 //!
 //! A server labels each role's metrics with `node`. If a role is stuck, the server reports that
 //! instead of waiting for the role.
@@ -78,12 +78,14 @@ impl Probes {
         self.ask(self.roles.iter().find(|role| role.node() == node)?, Chore::Examine).await.ok()
     }
 
-    /// Waits until the acceptor's journal is known to be intact, if the cluster has too few
-    /// acceptors to replace this one. Call this before the other roles stop, because a repair needs
-    /// them.
+    /// Called at shutdown. Checks the acceptor's journal, and waits for the repair of any corrupt
+    /// file. The repair needs the other roles, so call this before they stop.
+    ///
+    /// This is done only in a cluster that can't survive the failure of any acceptor. Such a
+    /// cluster couldn't replace an acceptor that fails to restart from a corrupt journal.
     pub(crate) async fn secure_journal(&self) {
-        // Get the roster from the proposer, because an acceptor's slow disk must not delay the
-        // shutdown in a larger cluster.
+        // Ask the proposer for the roster. The acceptor might be blocked on a slow disk, and would
+        // delay the shutdown even in a cluster that needs no check.
         let Some(proposer) = self.proposer() else { return };
         let Some(RoleReport { rosters, .. }) = self.report_of(proposer.into()).await else { return };
         if !rosters.now.is_known() || rosters.now.quorums.failures_survived() > 0 {
@@ -107,12 +109,13 @@ impl Probes {
         self.unresolved.send_replace(roles);
     }
 
-    /// The condition of all roles.
+    /// The health of all roles.
     pub async fn condition(&self) -> Condition {
         let mut reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
 
-        // If syncs are known to be slow, a busy role gets more time, because several syncs in a row
-        // don't indicate a hang. Starting a new journal segment takes six syncs.
+        // A role that does several slow syncs in a row looks hung, as an acceptor does when it
+        // starts a new journal segment. So if slow syncs were reported, ask a busy role again, and
+        // wait for as long as four syncs take.
         for (index, role) in self.roles.iter().enumerate() {
             let delays = reports.iter().flatten().map(|report| {
                 let own_sync = report.slow_syncs.get(&role.node()).copied().unwrap_or_default();
@@ -143,14 +146,15 @@ impl Probes {
     /// Checks readiness, and fails with the reason for each role that isn't ready. A learner must
     /// also serve a linearizable read.
     pub async fn readiness(&self) -> Result<(), String> {
-        // A daemon ignores `Unreliable`. An acceptor is unreliable without a leader, and a
-        // deployment may start its proposers only after its acceptors are ready.
+        // A daemon counts as ready even if it is `Unreliable`. An acceptor is `Unreliable` whenever
+        // there is no leader to receive its votes. If that made it unready, a deployment that
+        // starts the proposers only after the acceptors are ready would deadlock.
         self.check(|kind| kind != TroubleKind::NoSpace && (kind != TroubleKind::Unreliable || self.is_server))
             .await
     }
 
-    /// Like [`Probes::readiness`], but each role must also be able to compensate for the loss of a
-    /// peer.
+    /// Like [`Probes::readiness`], but a daemon also fails if it is `Unreliable`. That means that
+    /// the cluster couldn't count on it if another member stopped, as in a rolling restart.
     pub(crate) async fn strict_readiness(&self) -> Result<(), String> {
         self.check(|kind| kind != TroubleKind::NoSpace).await
     }
@@ -221,7 +225,8 @@ impl Probes {
         let (sender, receiver) = oneshot::channel();
         role.chore(chore(sender));
         let reply = timeout(limit, receiver).await;
-        // Without an event loop the chore is dropped, and the sender with it.
+        // A timeout means that the role is busy. A closed channel means that no event loop is
+        // running, so the chore was dropped together with its sender.
         reply.map_err(|_| Silence::Busy)?.map_err(|_| Silence::Loading)
     }
 }

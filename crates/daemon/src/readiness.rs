@@ -2,8 +2,10 @@
 //! linearizable read.
 //!
 //! The daemon sends its role a read barrier (a linearizable count of an empty range), on behalf of
-//! an internal client that has no connection. Probes need no authentication, so their cost is
-//! bounded: concurrent probes share one read, and a read that hangs is cancelled before the next
+//! an internal client that has no connection.
+//!
+//! Anybody can send a probe (a request for `/readyz`) without authentication, so probes must stay
+//! cheap. Concurrent probes share one read, and a read that hangs is cancelled before the next one
 //! begins.
 
 use std::time::Duration;
@@ -14,8 +16,9 @@ use synod_protocol::message::{Message, QueryResult, RangeQuery, ToClient, ToLear
 use synod_protocol::{ClientId, NodeId};
 use tokio::sync::oneshot;
 
-/// How long a probe waits for the read. The disk delay counts twice, because the read may wait for
-/// a quorum read and then for a write.
+/// How long a probe waits for the read. `disk_delay` is the time that slow disks add to a quorum's
+/// reply. It counts twice, because the learner may wait first for a quorum read, and then for a
+/// write that is in progress.
 pub(crate) fn read_timeout(disk_delay: Duration) -> Duration {
     Duration::from_secs(1) + 2 * disk_delay
 }
@@ -58,7 +61,7 @@ impl ReadinessRead {
         Some((self.client, Message::Learner(ToLearner::Look(RangeQuery::read_barrier(0)))))
     }
 
-    /// Handles a message from the role that the transport didn't send. The reply to the read
+    /// Handles a message from the role that the transport couldn't send. The reply to the test read
     /// arrives this way, because the internal client has no connection.
     #[cold]
     pub(crate) fn on_unsent(&mut self, to: NodeId, message: &Message) {

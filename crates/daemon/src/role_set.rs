@@ -37,7 +37,8 @@ use crate::{logging, verdict};
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 /// The stack size of a role's thread, which equals that of a daemon's main thread.
 const STACK_BYTES: usize = 8 << 20;
-/// Time between two notifications of the service manager, while roles load.
+/// While roles are loading, the service manager (systemd) is told at this interval that the server
+/// is still starting.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An open port, and the roles behind it.
@@ -45,8 +46,9 @@ const NOTIFY_INTERVAL: Duration = Duration::from_millis(500);
 pub struct RolePort {
     /// The listening sockets.
     pub port: Port,
-    /// At least one role. Connections from this process to the role at the given address stay in
-    /// memory. `None` matches any address.
+    /// The roles behind the port, of which there must be at least one. Each role has an address.
+    /// When this process dials the role at that address, the connection uses memory instead of a
+    /// socket. With `None`, that applies to any address.
     pub roles: BTreeMap<NodeId, Option<String>>,
 }
 
@@ -77,7 +79,7 @@ pub struct RoleSet {
     report_failure: mpsc::UnboundedSender<(NodeId, Halt)>,
     failures: Mutex<mpsc::UnboundedReceiver<(NodeId, Halt)>>,
     listeners: Vec<AbortOnDrop>,
-    /// `None` if no role stores data.
+    /// Determines which cluster the server belongs to. `None` if no role stores data.
     own_cluster: Option<Arc<ServerCluster>>,
     acceptor_directory: OnceLock<PathBuf>,
 }
@@ -90,8 +92,8 @@ impl fmt::Debug for RoleSet {
 
 impl RoleSet {
     /// Starts accepting connections at `ports`, without starting any role. `hosts` are the names
-    /// from `--host-whitelist`. If any role stores data, `scope` contains the server's affiliation,
-    /// which identifies its cluster.
+    /// from `--host-whitelist`. If any role stores data, `scope` must contain the server's
+    /// `Affiliation`: the shared record of which cluster the server belongs to.
     pub fn new(
         mut cluster: Cluster,
         scope: Scope,
@@ -147,14 +149,15 @@ impl RoleSet {
         self.reception.probes()
     }
 
-    /// Subscribes to the hellos that proposers and learners of any cluster send to this server from
-    /// this point on, including hellos that are refused.
+    /// Subscribes to the hellos (the first messages of handshakes) that this server receives from
+    /// now on. This includes hellos that are refused, and those from other clusters. It excludes
+    /// those from clients, and from processes that belong to no cluster yet.
     pub fn hellos(&self) -> broadcast::Receiver<(Hello, Option<Introduction>)> {
         self.reception.hellos()
     }
 
-    /// Allows connections from the hosts of this cluster's members. This matters only with external
-    /// certificates.
+    /// Allows connections from the hosts of `cluster`'s members. Hosts are checked only if the
+    /// server uses certificates that were given with etcd's flags.
     pub fn admit_hosts_of(&self, cluster: Cluster) {
         self.reception.set_cluster(cluster);
     }
@@ -176,9 +179,10 @@ impl RoleSet {
         inbox.set_route(Route::Loading);
 
         let mut cluster = self.cluster.clone();
-        // A proposer may start long after its server, and a learner may return after long downtime.
-        // All members that the role knows may have left by then, so also give it the announced
-        // acceptors, which can supply the new roster.
+        // A proposer may start long after its server, and a learner may return after a long
+        // downtime. All acceptors that the role knows may have left by then. So add the acceptors
+        // that were last passed to `admit_hosts_of`, from which the role can learn the current
+        // roster.
         if matches!(node, NodeId::Proposer(_)) || matches!(node, NodeId::Learner(_)) && directory.exists() {
             for (id, address) in &self.reception.cluster().acceptors {
                 cluster.acceptors.entry(*id).or_insert_with(|| address.clone());
@@ -201,8 +205,8 @@ impl RoleSet {
                 Some(_) | None => open(setup, &directory),
             };
 
-            // Report even if opening failed. Otherwise the other roles would wait for this
-            // directory.
+            // The other roles wait until every directory has reported its cluster, so report even
+            // if opening this directory failed.
             let stored = service.as_ref().ok().and_then(|service| service.stored.clone());
             own_cluster.iter().for_each(|own| own.report(node, stored.clone()));
             let service = service?;
@@ -275,8 +279,8 @@ impl RoleSet {
         self.handles.values().for_each(|handle| handle.inbox.chore(Chore::LookAround));
     }
 
-    /// Records `halt` in the acceptor's directory, so that later starts of the acceptor fail with
-    /// it too. Returns the halt with the text to show to the user.
+    /// Records `halt` in the acceptor's directory, so that every later start of the acceptor fails
+    /// for the same reason. Returns the halt with the text to show to the user.
     pub fn stop_for_good(&self, halt: Halt) -> Halt {
         match self.acceptor_directory.get() {
             Some(directory) => verdict::record(directory, halt),
@@ -286,7 +290,7 @@ impl RoleSet {
 
     /// Stops the roles cleanly, and closes the ports. Proposers stop first, because a leadership
     /// transfer needs the other roles. This doesn't wait for a role that is still loading, because
-    /// recovery can be interrupted at any point (I16).
+    /// recovery can safely be interrupted and repeated (invariant I16 of the specification).
     pub async fn stop(self) -> Result<(), Failure> {
         // If the repair doesn't finish in time, the acceptor logs the failure when it stops.
         let _ = timeout(REPAIR_TIMEOUT, self.probes().secure_journal()).await;
@@ -317,13 +321,14 @@ fn spawn_thread(
 ) -> io::Result<()> {
     let work = move || {
         let _named = logging::span(node).entered();
-        // The reader tasks of in-process pipes are woken by other threads, through the runtime's
-        // global queue. That queue is checked before every task, so that all those readers run
-        // before the event loop, and their messages form one batch.
+        // Messages from the server's other roles wake their reader tasks from other threads, which
+        // puts those tasks into the runtime's global queue. Check that queue before every task. All
+        // those readers then run before the event loop, and their messages form one batch.
         let runtime =
             tokio::runtime::Builder::new_current_thread().global_queue_interval(1).enable_all().build();
         end(runtime.map_err(|error| HaltCause::Failed.because(error.to_string())).and_then(|runtime| {
-            // The loop batches its inputs only if it runs as a spawned task. See `event_loop`.
+            // The loop must run as a spawned task, or it wouldn't batch its inputs. `event_loop.rs`
+            // explains why.
             let result = runtime.block_on(runtime.spawn(run));
             host::shut_down(runtime);
             result.map_err(Failure::fatal)?

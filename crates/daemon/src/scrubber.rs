@@ -1,8 +1,10 @@
-//! Schedules the scrubs of a data directory, and keeps their results (I12). Corruption that any
-//! other reader finds is recorded here too, so that operators see all of it in one place.
+//! Schedules the scrubs of a data directory, and keeps their results. A *scrub* reads the files in
+//! the background to detect corruption (invariant I12 of the specification). Corruption that is
+//! found in any other way is recorded here too, so that operators see all of it in one place.
 //!
 //! The role's storage lists its files, and a thread reads them while the role keeps writing. A file
-//! may be removed or recycled meanwhile, so the storage decides whether a finding counts.
+//! that is removed or reused in the meantime may look corrupt. So the storage has to confirm each
+//! finding.
 
 mod pass;
 mod reader;
@@ -21,8 +23,8 @@ use tracing::{error, info, warn};
 pub use pass::find_corrupt_files;
 use pass::{Finding, Pass};
 
-/// The delay before the first scrub, which leaves the disk's bandwidth to a role that is catching
-/// up after its start.
+/// The delay before the first scrub. After a start, the role needs the disk's bandwidth to catch
+/// up.
 const FIRST_DELAY: Duration = Duration::from_secs(20);
 
 /// The results of a role's scrubs. They are kept when a repair reopens the role's storage.
@@ -40,7 +42,8 @@ struct Results {
 }
 
 impl ScrubHistory {
-    /// Counts a corrupt file, once between two scrubs.
+    /// Records a corrupt file. Until the next scrub ends, further reports of the same file are
+    /// ignored.
     pub(crate) fn record_corruption(&self, file: String) {
         let mut results = self.lock();
         if !results.corrupt.contains(&file) {
@@ -77,11 +80,11 @@ impl Scrubber {
         Scrubber { directory, bytes_per_s, interval, due_at, pass: None, unchecked: Vec::new(), history }
     }
 
-    /// Requests a scrub that reads every file after this moment.
+    /// Requests a new scrub, so that every file is read again after this call.
     pub(crate) fn request(&mut self) {
-        // A scheduled scrub is cancelled and restarted. A scrub that an operator requested runs to
-        // its end first, because frequent requests would otherwise keep the last files from being
-        // read.
+        // If a periodic scrub is running, cancel it and start again. If a requested scrub is
+        // running, let it finish first. Otherwise frequent requests would keep restarting the
+        // scrub, and the last files would never be read.
         let was_awaited = std::mem::replace(&mut self.history.lock().is_awaited, true);
         if !was_awaited {
             self.pass = None;
@@ -143,8 +146,8 @@ impl Scrubber {
         let corrupt = results.corrupt.clone();
         info!(files, bytes, corrupt = corrupt.len(), "scrub completed");
 
-        // If another requested scrub follows immediately, operators see only that scrub's result,
-        // so it inherits the corrupt files.
+        // If another requested scrub follows immediately, operators will see only the result of
+        // that scrub. So keep the list of corrupt files for it.
         results.is_awaited = self.due_at.is_zero();
         if !results.is_awaited {
             results.corrupt.clear();
@@ -158,7 +161,8 @@ impl Scrubber {
     pub(crate) fn report(&self, unrepaired: Vec<String>) -> ScrubReport {
         let results = self.history.lock();
 
-        // A finding mustn't stay hidden until the next scrub ends, which may be a day later.
+        // Add the files that were found corrupt since the last scrub ended. Otherwise they would
+        // stay hidden until the next scrub ends, which may be a day later.
         let mut last = results.last.clone();
         if let Some(ScrubResult { corrupt, .. }) = &mut last {
             corrupt.retain(|file| !results.corrupt.contains(file));

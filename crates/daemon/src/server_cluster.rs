@@ -1,10 +1,10 @@
-//! Determines which cluster a server belongs to, from its data directories. This upholds S13: a
-//! request is answered by the cluster that its client intends, or not at all.
+//! Determines which cluster a server belongs to, from the data directories of its acceptor and
+//! learner. A process must stay with the cluster of its data (rule S13 of the specification).
 //!
-//! The server's proposer, its gateway and an empty learner have no data of their own, and would
-//! join any cluster that matches the cluster file. They therefore wait until the directories are
-//! open. If the directories are empty, or belong to different clusters, the first role that joins a
-//! cluster determines the server's cluster.
+//! The proposer, the gateway and an empty learner have no data of their own, and would join any
+//! cluster that matches the cluster file. So they wait until the directories are open, and then
+//! join the cluster found there. If the directories are empty, or disagree, the server adopts the
+//! first cluster that one of its roles joins.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use tracing::error;
 use crate::failure::Failure;
 use crate::transport::connection::AbortOnDrop;
 
-/// After one directory has named its cluster, how long to wait for the next directory, whose keys
-/// may take a long time to load.
+/// After one directory has reported its cluster, how long to wait for the other. The wait is short,
+/// so that a learner that takes long to load its keys doesn't hold up the other roles.
 const NEXT_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a role waits for directories whose disks may be stuck.
+/// The longest time that a role waits for the directories. It is limited because a disk may hang.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
 pub(crate) struct ServerCluster {
@@ -34,7 +34,8 @@ pub(crate) struct ServerCluster {
 }
 
 impl ServerCluster {
-    /// Starts a task that waits for `directories` reports, and then compares them.
+    /// Starts a task that waits until this many `directories` have reported their clusters, and
+    /// then compares those clusters.
     pub(crate) fn new(affiliation: Arc<Affiliation>, directories: usize) -> ServerCluster {
         let (reports, received) = mpsc::unbounded_channel();
         let compared = Arc::new(Semaphore::new(0));
@@ -47,7 +48,7 @@ impl ServerCluster {
     /// the directory belongs to, if any.
     pub(crate) fn report(&self, node: NodeId, stored: Option<Profile>) {
         if !matches!(node, NodeId::Proposer(_)) {
-            // A report that comes too late isn't needed.
+            // This fails if the comparison is already over, and then the report isn't needed.
             let _ = self.reports.send(stored);
         }
     }
@@ -59,7 +60,8 @@ impl ServerCluster {
         }
 
         if self.affiliation.id().is_none() {
-            // The wait ends with a timeout or a closed semaphore, and neither is a failure.
+            // Wait until the directories have been compared. After the timeout, continue without
+            // them.
             let _ = timeout(MAX_WAIT, self.compared.acquire()).await;
         }
 

@@ -1,4 +1,4 @@
-//! A type-erased role that has loaded its data and is ready to run.
+//! `Service`: a role that has loaded its data and is ready to run. The role's type is erased.
 //!
 //! A daemon runs one service as its whole process. Another program, such as a test, can run a
 //! service as one task among others, without its own flags, signal handling or log.
@@ -18,8 +18,8 @@ use crate::transport::listener::{Endpoint, Listener};
 /// The interval between checks whether a role's threads have released its directory.
 const CLOSE_POLL: Duration = Duration::from_millis(5);
 
-/// A running event loop. It completes with its listener if its storage must be reopened, and with
-/// `None` after a shutdown.
+/// A running event loop. The future returns `None` after a shutdown. It returns the listener if the
+/// role's storage must be reopened, so that the next loop can keep the port.
 pub(crate) type Running = Pin<Box<dyn Future<Output = Result<Option<Listener>, Halt>> + Send>>;
 /// Asks an event loop to stop. The argument is the reason for the log.
 pub(crate) type Stop = Arc<dyn Fn(&'static str) + Send + Sync>;
@@ -63,13 +63,16 @@ impl Service {
         running.await.map(drop)
     }
 
-    /// Arranges for a second service to take over the port if this service's storage asks to be
-    /// reopened. To peers this looks like a restart, but the process and its other roles keep
-    /// running.
+    /// Lets the role restart within its process when its storage asks to be reopened, as a
+    /// learner's storage does to switch engines. A second service then takes over the port. To
+    /// peers this looks like a restart, but the process and its other roles keep running.
     ///
-    /// As soon as `is_closed` returns true, `prepare` does the slow work on another thread. Then
-    /// `open` runs on the role's own thread, because the allocator keeps the memory that the first
-    /// service freed for that thread.
+    /// The restart has three steps:
+    ///
+    /// 1. Wait until `is_closed` reports that the first service has released its files.
+    /// 2. Run `prepare`, which does the slow work, on another thread.
+    /// 3. Run `open`, which creates the second service, on the role's own thread. Only on that
+    ///    thread does the allocator reuse the memory that the first service freed.
     #[must_use]
     pub fn reopened_by(
         self,
@@ -82,7 +85,7 @@ impl Service {
             while !is_closed() {
                 host::sleep(CLOSE_POLL).await;
             }
-            // The closure may own the lock that `prepare` acquires.
+            // Drop the closure first, because it may hold the lock that `prepare` needs.
             drop(is_closed);
 
             let span = Span::current();
@@ -105,7 +108,7 @@ impl Service {
     }
 }
 
-/// Runs `first`, and then the reopened service if `first` asks for it.
+/// Runs `first`. If it ends in order to reopen its storage, runs the service that `reopen` creates.
 async fn run_in_turn(
     first: Running,
     reopen: impl Future<Output = Result<Service, Failure>> + Send + 'static,
@@ -123,7 +126,8 @@ async fn run_reopened(
     reopen: impl Future<Output = Result<Service, Failure>>,
     mut stops: mpsc::UnboundedReceiver<&'static str>,
 ) -> Result<Option<Listener>, Halt> {
-    // A shutdown doesn't wait for the preparation, which can be interrupted at any point (I16).
+    // A shutdown doesn't wait for `reopen`, whose work can safely be interrupted and repeated
+    // (invariant I16 of the specification).
     let next = tokio::select! {
         biased;
         Some(_) = stops.recv() => return Ok(None),

@@ -1,12 +1,14 @@
-//! Times the requests of a learner's native (not etcd) clients for the slow request log. Roles have
-//! no clock, so the event loop passes all inbound and outbound messages to this module.
+//! Times the requests that a learner gets from Synod's own clients, for the slow request log. Roles
+//! have no clock, so the event loop passes all inbound and outbound messages to this module.
 //!
-//! A read is timed from its arrival to its reply, and a list from its first page to its last. A
-//! write goes directly to the leader, so the learner doesn't see it arrive. Instead, the client
-//! reports a slow write to the learner. If the client doesn't report a write, the write is timed
-//! from the leader's timestamp in its slot.
+//! A read is timed from its arrival to its reply, and a list from its first page to its last.
 //!
-//! Watches aren't timed, which also excludes waits for a lock. Gateways time their own requests.
+//! The learner can't time a write in that way, because writes go directly to the leader. Instead,
+//! the client times its writes, and reports the slow ones to the learner. If no such report is
+//! expected, the write is timed from the moment at which the leader proposed its slot.
+//!
+//! Watches aren't timed. Waiting for a lock uses a watch, so it isn't timed either. Gateways time
+//! the requests of etcd clients themselves.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,7 +29,7 @@ use synod_protocol::txn::StepResult;
 use synod_protocol::{ClientId, Control, NodeId, Slot, Value, wire};
 
 /// The number of concurrent gets that are timed for each client. This limit and `MAX_QUERIES` bound
-/// the memory use (I14).
+/// the memory use (invariant I14 of the specification).
 const MAX_GETS: usize = 256;
 const MAX_QUERIES: usize = 32;
 /// A request without any message for this long counts as abandoned.
@@ -37,8 +39,8 @@ const REPORTING_PROTOCOL: u32 = 19;
 /// The placeholder id for a history request, which has no id of its own.
 const HISTORY_ID: u64 = u64::MAX;
 
-/// The state of each native client of a learner. The map is empty in other roles, and if the slow
-/// request log is disabled.
+/// The state of each client of a learner. The map is empty in other roles, and if the slow request
+/// log is disabled.
 #[derive(Default)]
 pub(crate) struct SlowRequests(BTreeMap<ClientId, Box<Client>>);
 
@@ -52,16 +54,17 @@ struct Client {
     /// The gets in progress, ordered by id.
     gets: VecDeque<Get>,
     queries: Vec<Query>,
-    /// The size of each transaction's results, by sequence number. The results are sent before the
-    /// replies.
+    /// The size of each transaction's read results, by the transaction's sequence number. The
+    /// learner sends these results ahead of the transaction's reply, so the size is kept until that
+    /// reply.
     result_bytes: BTreeMap<u64, u64>,
-    /// The last slot for which the client has received a reply. This prevents cached replies to
-    /// retries from being logged again.
+    /// The last slot for which the client has received a reply. When the client retries a write, it
+    /// gets the old reply again, and this slot number keeps the write from being logged twice.
     replied: Slot,
     /// Whether the client reports its own slow writes.
     is_reporting: bool,
     /// The latest slow transactions that the client hasn't reported yet, each with the size of its
-    /// results. The client's reports don't include that size.
+    /// results. A report doesn't include that size, so it is looked up here.
     unreported: VecDeque<(SlowWrite, u64)>,
 }
 
@@ -77,7 +80,8 @@ struct Query {
     /// The id and the limit of the request for the latest page.
     id: u64,
     limit: u64,
-    /// Between two pages, the hash of the revision and key at which the next one starts.
+    /// Identifies the request for the next page, by a hash of its revision and first key. `None`
+    /// except between two pages.
     next_page: Option<u128>,
     began: Duration,
     /// The time of the query's latest request or reply.
@@ -115,9 +119,9 @@ impl SlowRequests {
         }
     }
 
-    /// Stops timing a connection that turns out to be a gateway's. Only gateways send
-    /// `SerializableReads`. The message is ignored if the certificate names a user, so that a user
-    /// can't pose as a gateway.
+    /// Stops timing a connection that turns out to be a gateway's, because it sends
+    /// `SerializableReads`. A connection whose certificate names a user is still timed, so that a
+    /// user can't escape the log by posing as a gateway.
     pub(crate) fn on_control(&mut self, from: NodeId, control: &Control) {
         if let (NodeId::Client(id), Control::SerializableReads) = (from, control)
             && self.0.get(&id).is_some_and(|client| client.user.is_empty())
@@ -233,14 +237,16 @@ impl Client {
     fn on_query(&mut self, now: Duration, query: &RangeQuery) {
         let operation = match query.want {
             QueryKind::Rights => "auth_list",
-            // Clients send these queries on their own, for example while a watch waits.
+            // The client library sends these queries by itself, for example while a watch waits.
+            // They aren't a user's requests, so they aren't timed.
             _ if query.limit == 0 || query.keys.is_empty() => return,
             QueryKind::Leases => "lease_list",
             QueryKind::Count => "count",
             _ => "list",
         };
 
-        // A retry has the same id, and the next page starts where the previous one has ended.
+        // Check whether this request continues a known query. It does if it is a retry, which has
+        // the same id, or if it asks for the page that follows the query's previous page.
         let page = query.revision.map(|revision| wire::hash_of(&(revision, &query.keys.first)));
         let is_continued =
             |known: &&mut Query| known.id == query.id || page.is_some() && known.next_page == page;
@@ -369,7 +375,8 @@ impl Client {
         self.finish_query(index, now);
     }
 
-    /// Ends the reads that have had no request or reply for at least `idle`.
+    /// Ends the reads that have had no request or reply for at least `idle`. An `idle` of zero
+    /// means that the client has disconnected.
     fn abandon(&mut self, now: Duration, idle: Duration) {
         while let Some(get) = self.gets.front().filter(|get| get.began + idle <= now) {
             self.finish("get", get.keys.as_deref(), 0, now - get.began);
@@ -377,8 +384,9 @@ impl Client {
         }
 
         while let Some(index) = self.queries.iter().position(|query| query.active_at + idle <= now) {
-            // A query counts as lasting until `now` only if its client has just disconnected while
-            // waiting for a reply. A client that didn't request the next page wasn't waiting.
+            // Normally the query is timed up to its last activity. It is timed up to `now` only if
+            // the client disconnected while it was waiting for a reply. Between two pages, the
+            // client wasn't waiting.
             let query = &self.queries[index];
             let was_waiting = idle.is_zero() && query.next_page.is_none();
             self.finish_query(index, if was_waiting { now } else { query.active_at });
@@ -390,8 +398,8 @@ impl Client {
         self.finish(query.operation, query.keys.as_ref(), query.bytes, ended.saturating_sub(query.began));
     }
 
-    /// Logs the writes in the slot's `value` that `replies` answer. The replies are in the same
-    /// order as the slot's commands.
+    /// Logs the writes that `replies` answer. `value` is the value of their slot, and has the
+    /// commands in the same order as the replies.
     #[cold]
     fn finish_writes(&mut self, replies: &[Reply], value: &Value, duration: Duration) {
         let mut rest = commands(value.bytes()).flatten().filter_map(Command::unsigned);

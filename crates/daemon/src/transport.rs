@@ -1,9 +1,10 @@
-//! The daemon's TCP transport. It executes the process's connection commands, queues messages in
-//! one outbox per peer, and flushes each outbox once per step.
+//! The daemon's TCP transport. It opens and closes connections as commanded by the `Process`, which
+//! holds the protocol logic and does no I/O. It queues messages in one outbox per peer, and flushes
+//! each outbox once per step of the event loop.
 //!
 //! The protocol tolerates lost messages. A message is therefore dropped if its peer has no
 //! connection, or reads so slowly that `peer_queue_bytes` are already queued. This keeps a slow
-//! peer from exhausting memory (I14). See [`backpressure`].
+//! peer from exhausting memory (invariant I14 of the specification). See [`backpressure`].
 
 mod backpressure;
 pub(crate) mod connection;
@@ -41,12 +42,12 @@ struct Socket {
     _reader: AbortOnDrop,
 }
 
-/// A connection whose handshake the process hasn't completed, so the role can't use it yet.
+/// A connection that the role can't use yet, because the `Process` hasn't opened it.
 enum Pending {
-    /// An outbound connection that waits for the reply to its greeting.
+    /// An outbound connection that waits for the reply to its greeting (its first frame).
     Dialing { _task: AbortOnDrop },
-    /// An inbound connection whose greeting waits for a reply. The hello is present if the greeting
-    /// is one.
+    /// An inbound connection that waits for this side to reply to its greeting. The `Hello` is
+    /// present if the greeting is a hello, which asks for a lasting connection.
     AwaitingReply(Box<PendingLink>, Option<Hello>),
     /// The hellos are exchanged, and the connection is being read.
     Established(Socket),
@@ -70,7 +71,7 @@ pub(crate) struct Transport<M> {
     /// Clients whose outboxes were recently long.
     slow_clients: BTreeSet<NodeId>,
     /// The cluster version that peers must support. Older releases are refused, so that a slot
-    /// never reaches a learner that can't apply it (S7).
+    /// never reaches a learner that can't apply it (rule S7 of the specification).
     required_version: ClusterVersion,
 }
 
@@ -178,8 +179,8 @@ impl<M: Payload + Send + 'static> Transport<M> {
     pub(crate) fn send_control(&mut self, to: NodeId, control: &Control) -> bool {
         let Some(socket) = self.open.get_mut(&to) else { return false };
 
-        // Later messages rely on the cluster version, so that message is queued even if the outbox
-        // is full. It is small and rare.
+        // Later messages rely on the peer knowing the cluster version. So `ClusterVersion` is
+        // queued even if the outbox is full. That message is small and rare.
         let has_space = socket.outbox.queued_bytes() as u64 <= self.cluster.tuning.peer_queue_bytes;
         let is_sent = has_space || matches!(control, Control::ClusterVersion(_));
         if is_sent {
@@ -213,8 +214,9 @@ impl<M: Payload + Send + 'static> Transport<M> {
         );
     }
 
-    /// Executes one of the process's connection commands. `introduce` builds the introduction that
-    /// follows a greeting. Its argument is the dialed address, or `None` for a reply.
+    /// Executes a connection command of the `Process`. `introduce` builds the description of this
+    /// node's cluster that is sent along with a greeting. Its argument is the dialed address, or
+    /// `None` if this side is replying.
     pub(crate) fn execute(&mut self, command: HostCommand, introduce: impl Fn(Option<&str>) -> Introduction) {
         match command {
             HostCommand::Call { connection, to, address, greeting } => {
@@ -297,8 +299,9 @@ impl<M: Payload + Send + 'static> Transport<M> {
         true
     }
 
-    /// Writes once to each peer that has queued messages and whose socket isn't full. Returns the
-    /// number of bytes that remain queued for each of those peers that is a client in this process.
+    /// Writes once to each peer that has queued messages and whose socket isn't full. Some of these
+    /// peers may be clients inside this process. Returns how many bytes are still queued for each
+    /// such client.
     pub(crate) fn flush(&mut self) -> &[(ClientId, u64)] {
         self.local_queues.clear();
         for node in self.dirty.drain(..) {

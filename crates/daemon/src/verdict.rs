@@ -1,9 +1,13 @@
 //! The `stopped-for-good` file, which records why the cluster has permanently rejected an acceptor.
-//! The acceptor's disk has lost votes (S12), another cluster has replaced its cluster (S13), or it
-//! was removed (M10).
+//! There are three reasons, each given here with the id of its rule in the specification:
 //!
-//! A daemon stays down after such a halt, but a server keeps running its other roles. When the
-//! server restarts, no peer that knows the reason may be up, so the reason must be on disk.
+//! - The acceptor's disk has lost votes (S12).
+//! - Another cluster has replaced the acceptor's cluster (S13).
+//! - The acceptor was removed from its cluster (M10).
+//!
+//! Only servers need the file. A daemon stays down after such a halt, but a server keeps running
+//! its other roles, and may be restarted later. At that time, the peers that rejected the acceptor
+//! may be down. Without the file, the acceptor would then run again.
 //!
 //! The file contains a description for the operator, followed by a `cause=` line. Releases up to
 //! 0.1.3 wrote no such line, and infer the cause from the first words of the description.
@@ -36,11 +40,13 @@ pub(crate) fn record(directory: &Path, halt: Halt) -> Halt {
 
 /// Why the acceptor in `directory` may not start, if that is recorded.
 pub(crate) fn read(directory: &Path) -> Option<Halt> {
-    // The file's existence is the verdict. Its content only explains it.
+    // The acceptor is refused whenever the file exists, even if it is empty or unreadable. The
+    // content only gives the reason.
     let file = directory.join(FILE);
     match fs::read(&file) {
         Ok(bytes) => Some(with_file_path(directory, decode(&String::from_utf8_lossy(&bytes)))),
-        // If the whole directory is inaccessible, the attempt to open it reports that.
+        // The file is missing, or the whole directory is inaccessible. In the second case, the
+        // caller gets an error when it opens the directory.
         Err(_) if !file.exists() => None,
         Err(error) => Some(HaltCause::Unusable.because(format!(
             "this acceptor was stopped permanently, and the reason in {} can't be read: {error}",
@@ -49,9 +55,9 @@ pub(crate) fn read(directory: &Path) -> Option<Halt> {
     }
 }
 
-/// Adds the file's path to the halt's text. Deleting the file is suggested only if another cluster
-/// has displaced the acceptor's cluster. In all other cases, the acceptor has permanently lost its
-/// vote.
+/// Adds the file's path to the halt's text. The text mentions deleting the file only if another
+/// cluster has replaced the acceptor's cluster. In all other cases, the acceptor must never vote
+/// again.
 fn with_file_path(directory: &Path, Halt { cause, fact }: Halt) -> Halt {
     let file = directory.join(FILE);
     cause.because(if cause == HaltCause::Displaced {

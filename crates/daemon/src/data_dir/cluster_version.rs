@@ -1,9 +1,10 @@
 //! The file in a data directory that records the cluster version, so that the version never
 //! decreases across restarts.
 //!
-//! A release refuses a directory whose file has a version that it doesn't support. Release 0.1.0
-//! ignores the file. From version 3 on, the role's own data therefore also has a format that 0.1.0
-//! refuses ([`synod_process::Maintenance::keep_cluster_version`]).
+//! A release refuses a directory if this file has a version that the release doesn't support. The
+//! exception is release 0.1.0, which ignores the file. To stop that release too, a role at cluster
+//! version 3 or later writes its data in a format that 0.1.0 refuses
+//! ([`synod_process::Maintenance::keep_cluster_version`]).
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -16,7 +17,7 @@ use synod_protocol::ClusterVersion;
 /// The name of the file. It holds the version's number and a checksum, as text.
 pub const CLUSTER_VERSION_FILE: &str = "cluster-version";
 
-/// The text of the file while the process has learned no version.
+/// The text of the file until the process learns the cluster version.
 const UNKNOWN: &[u8] = b"unknown\n";
 
 /// Reads the recorded version. Returns `None` if the version is unknown, or if the file is missing
@@ -58,7 +59,8 @@ pub fn read(directory: &Path) -> Result<Option<ClusterVersion>, ClassifiedError>
 }
 
 fn decode(bytes: &[u8]) -> Option<ClusterVersion> {
-    // The text is checked as a whole, so that a flipped bit can't raise the version.
+    // Encode the number again and compare the whole text, including the checksum. Otherwise a
+    // flipped bit could raise the version.
     let version = str::from_utf8(bytes).ok().and_then(|text| text.split(' ').next()?.parse().ok());
     version.and_then(ClusterVersion::new).filter(|version| text(*version).as_bytes() == bytes)
 }
@@ -67,9 +69,11 @@ pub(super) fn is_intact(bytes: &[u8]) -> bool {
     bytes == UNKNOWN || decode(bytes).is_some()
 }
 
-/// Creates the file before this release writes anything that looks like an older release's data.
+/// Writes the file at startup, with the text "unknown" if `version` is `None`. Without the file, a
+/// later start could mistake this release's data for that of an old release, and infer a wrong
+/// version from it.
 pub(crate) fn mark(directory: &Path, version: Option<ClusterVersion>) {
-    // After a failure, the lock file still shows which release has held the directory.
+    // Ignore a failure, because the lock file also shows which release last used the directory.
     let _ = match version {
         Some(version) => write(directory, version),
         None => replace_file(directory, CLUSTER_VERSION_FILE, UNKNOWN),

@@ -18,8 +18,8 @@ use crate::config::RoleKind;
 use crate::data_dir::cluster_version;
 use crate::data_dir::{DataDir, is_read_only, lock_holder, roles_in};
 
-/// The roles of this process that are waiting for their disks, each with the refusal that is sent
-/// to peers and probes in the meantime.
+/// The roles of this process that are waiting for a transient disk error to end. Each has the
+/// refusal with which its peers and health probes are answered in the meantime.
 pub(crate) fn disk_waits() -> MutexGuard<'static, BTreeMap<NodeId, HandshakeRefusal>> {
     static DISK_WAITS: Mutex<BTreeMap<NodeId, HandshakeRefusal>> = Mutex::new(BTreeMap::new());
     DISK_WAITS.lock().unwrap_or_else(PoisonError::into_inner)
@@ -28,8 +28,9 @@ pub(crate) fn disk_waits() -> MutexGuard<'static, BTreeMap<NodeId, HandshakeRefu
 /// Opens the directory at `path` for `node`, and recovers the role's state with `read`. Returns the
 /// directory, the cluster version in its version file, and the recovered state.
 ///
-/// `known_version` is the cluster version that the role's data implies. If `lifeline` is set
-/// (`--lifeline`), the process exits when its standard input closes during a wait for the disk.
+/// `known_version` is the cluster version that the caller has inferred from the files of an old
+/// release. If `lifeline` is set (`--lifeline`), the process exits when its standard input closes
+/// during a wait for the disk.
 pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
     node: NodeId,
     known_version: Option<ClusterVersion>,
@@ -43,8 +44,8 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
         let directory = Directory::open(path)?;
         let data = DataDir::adopt(node, path.join(LOCK))?;
 
-        // The old lock file was the evidence for `known_version`, and has just been overwritten.
-        // Record the version first, because recovery may fail.
+        // `known_version` was inferred from the old lock file, which has just been overwritten, so
+        // the next start can't infer it again. Record it before the recovery, which may fail.
         if known_version > version {
             cluster_version::mark(path, known_version);
         }
@@ -59,7 +60,8 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
         if failure.meaning == ErrorClass::Passing {
             let refusal =
                 HandshakeRefusal::WaitsForDisk { refused_by: node, is_read_only: is_read_only(path) };
-            // No event loop is running yet that would notice the end of standard input.
+            // Watch standard input here. Normally the event loop does that, but it isn't running
+            // yet.
             if disk_waits().insert(node, refusal).is_none() && lifeline {
                 synod_console::on_end_of_input(exit_if_waiting);
             }
@@ -77,9 +79,9 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
     Ok((data, version, recovered))
 }
 
-/// Called when standard input closes under `--lifeline`. Exits if a role is waiting for its disk,
-/// which is safe because recovery can be interrupted at any point (I16). After recovery, the event
-/// loop handles the end of the input.
+/// Called when standard input closes under `--lifeline`. Exits if a role is waiting for its disk.
+/// This is safe, because recovery can be interrupted and repeated (invariant I16 of the
+/// specification). If no role is waiting, the event loop handles the end of the input.
 fn exit_if_waiting() {
     if !disk_waits().is_empty() {
         synod_console::log::flush();
@@ -87,7 +89,7 @@ fn exit_if_waiting() {
     }
 }
 
-/// Fails if the directory contains only data of another kind of role.
+/// Fails if an acceptor was given a learner's directory, or a learner an acceptor's.
 fn refuse_other_role(node: NodeId, path: &Path) -> Result<(), ClassifiedError> {
     let (own, other) = if matches!(node, NodeId::Acceptor(_)) {
         (RoleKind::Acceptor, "a learner")
@@ -107,7 +109,8 @@ fn refuse_other_role(node: NodeId, path: &Path) -> Result<(), ClassifiedError> {
         Err(error) if ErrorClass::of_read(&error) == ErrorClass::Passing => {
             Err(ClassifiedError::new(ErrorClass::Passing, format!("can't list {shown}: {error}")))
         }
-        // Opening the directory creates it, or reports the error.
+        // Other errors can be ignored here. The caller opens the directory next, which creates a
+        // missing directory and reports any other error.
         Ok(_) | Err(_) => Ok(()),
     }
 }

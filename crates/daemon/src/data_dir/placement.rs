@@ -1,5 +1,6 @@
-//! The file in a data directory that stores the operators' changes to sites and leader priorities,
-//! so that they survive a restart of all processes. Older releases ignore the file.
+//! The file in a data directory that stores the placement edits: the operators' changes to the
+//! members' sites and leader priorities. It lets the edits survive a restart of all processes.
+//! Older releases ignore the file.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -9,7 +10,8 @@ use synod_protocol::PlacementEdits;
 
 pub(super) const FILE: &str = "placement";
 
-/// Reads the edits. Peers have them too, so a file that can't be used counts as missing.
+/// Reads the edits. An unreadable or corrupt file is treated as empty, because the process learns
+/// the edits from its peers again.
 pub(crate) fn read(directory: &Path) -> PlacementEdits {
     let path = directory.join(FILE);
     let edits = match std::fs::read(&path) {

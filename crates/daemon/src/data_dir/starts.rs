@@ -1,6 +1,9 @@
-//! The file in which a server records a random id for each of its acceptor's latest
-//! [starts](Starts). Peers use the ids to distinguish the original directory from a rolled-back
-//! copy, whose votes must not count (S12).
+//! The file in an acceptor's directory that lists the server's latest [starts](Starts). Each start
+//! adds a random id.
+//!
+//! If an old copy of the directory is started by mistake, the copy gets an id that the original
+//! lacks. Peers can then tell the two apart. They refuse the copy, which has lost votes, but still
+//! accept the original (rule S12 of the specification).
 
 use std::io::{self, ErrorKind};
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! The event loop's timer. It is a `timerfd` on Linux, and tokio's timer elsewhere.
 //!
-//! tokio's timer wheel wakes the thread an extra time for most delays, to move the timer down a
-//! level, and often again when the timer is set. These wake-ups would be a fifth of all wake-ups of
-//! an idle process.
+//! tokio's timer causes needless wake-ups. For most delays, it wakes the thread once just to move
+//! the timer to a finer level of its timer wheel. Setting the timer often wakes the thread too. In
+//! an idle process, these would be a fifth of all wake-ups.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -44,7 +44,8 @@ impl Alarm {
         }
     }
 
-    /// Polls the alarm. It may be ready too early, if a previous deadline has expired.
+    /// Polls the alarm. It may fire too early, if it was previously set to a deadline that has
+    /// passed.
     #[inline]
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match self {
@@ -69,8 +70,8 @@ mod kernel {
     use tokio::io::unix::AsyncFd;
     use tokio::time::{Duration, Instant};
 
-    /// The shortest delay, which matches tokio's timer. It limits the rate of work that is always
-    /// due.
+    /// The shortest delay, which is the same as that of tokio's timer. Even if some work is always
+    /// due, the alarm fires at most once in this time.
     const MIN_DELAY: Duration = Duration::from_millis(1);
 
     pub(crate) struct Timer {
@@ -110,8 +111,8 @@ mod kernel {
             }
             self.has_fired = true;
 
-            // Yield once, so that the reader tasks woken by the same poll run first. A process that
-            // was paused must read its messages before its timeouts fire.
+            // Yield once, so that the tasks that read the sockets run first. After the process was
+            // suspended, it must read the waiting messages before it acts on its timeouts.
             context.waker().wake_by_ref();
             Poll::Pending
         }

@@ -20,8 +20,7 @@ where
     R: Role<Message: Payload + Summarize + Send, Record: Send, Timer: Send> + Send + 'static,
     D: Maintenance<R> + Send + 'static,
 {
-    /// Creates the scrubber, if the role has a data directory. Call this after the directory is
-    /// set.
+    /// Creates the scrubber, if the role has a data directory. Call this after `set_data_dir`.
     pub(crate) fn enable_scrubs(&mut self, settings: &Settings, history: ScrubHistory) {
         self.scrubber = self.data.as_ref().map(|data| Scrubber::new(data.directory(), settings, history));
     }
@@ -35,7 +34,9 @@ where
         Ok(())
     }
 
-    /// Has the daemon's own files rewritten from memory if they differ from what it has recorded.
+    /// Checks the `placement` and `cluster-version` files, which the scrubber doesn't read. If a
+    /// file is corrupt or outdated, it is marked as unsaved, so that the event loop rewrites it
+    /// from memory.
     fn recheck_small_files(&mut self, now: Duration) {
         let Some(directory) = self.data.as_ref().map(DataDir::directory) else { return };
         if let Some(scrubber) = &self.scrubber {
@@ -51,8 +52,8 @@ where
         }
     }
 
-    /// Returns whether a restart would find intact files, and starts the repair of any corrupt
-    /// file. This blocks the role, so it is used only during a shutdown.
+    /// Checks all of the role's files at once, and starts the repair of any corrupt file. Returns
+    /// true if nothing needs repair. This blocks the role, so it is used only during a shutdown.
     pub(super) fn verify_files(&mut self) -> Result<bool, Halt> {
         if let Some(data) = &self.data
             && self.disk.unrepaired(&self.process.role).is_empty()

@@ -2,8 +2,10 @@
 //! tests.
 //!
 //! The event loop can't reply while it syncs, and under steady writes one sync follows another. A
-//! quorum read would wait for two syncs, and a handshake for two syncs in each of its round trips.
-//! After a slow sync, the loop therefore holds back the proposers' messages for a short pause, and
+//! request would then wait for two syncs: the one in progress, and that of its own batch. This
+//! would affect every quorum read, and every round trip of a handshake.
+//!
+//! So after a slow sync, the loop pauses its voting: it holds back the proposers' messages, and
 //! serves all other peers. For example, a sync of 800 ms is followed by a pause of 50 ms. Write
 //! throughput suffers little, because the writes that arrive during the pause share the next sync.
 
@@ -20,7 +22,7 @@ use tokio::time::{Duration, Instant, sleep, timeout_at};
 use super::{BATCH_EVENTS, EventLoop};
 use crate::inbox::Input;
 
-/// The ratio of a slow sync's duration to that of the following pause.
+/// A pause is this many times shorter than the sync before it.
 const SYNC_PER_PAUSE: u32 = 16;
 /// How often the loop checks for due network timers during a pause.
 const PAUSE_TICK: Duration = Duration::from_millis(10);
@@ -32,9 +34,9 @@ where
     R: Role<Message: Payload + Summarize + Send, Record: Send, Timer: Send> + Send + 'static,
     D: Maintenance<R> + Send + 'static,
 {
-    /// If the last step waited for the disk, briefly serves all peers except the proposers. The
-    /// role's timers are postponed too, because the messages that are held back include the
-    /// leader's heartbeats.
+    /// If the last step included a slow sync, briefly serves all peers except the proposers. The
+    /// role's timers don't fire during the pause. Otherwise the acceptor could consider the leader
+    /// silent while the leader's heartbeats are being held back.
     pub(super) async fn pause_after_sync(&mut self) -> Result<(), Halt> {
         let sync = self.process.network.slow_sync();
         if self.recorder.start().elapsed() < self.stepped_at + sync / 2 {
@@ -63,7 +65,8 @@ where
         Ok(())
     }
 
-    /// The duration of a simulated sync. It is zero unless this is an acceptor on a virtual host.
+    /// The duration of a simulated sync. It is zero unless this is an acceptor in a virtual-time
+    /// test.
     #[inline]
     pub(super) fn virtual_sync_time(&self) -> Duration {
         self.virtual_host.as_ref().map_or(Duration::ZERO, Host::sync_time)
@@ -91,8 +94,8 @@ where
             sleep(VIRTUAL_TICK.min(self.virtual_sync_time() - began.elapsed())).await;
         }
 
-        // `release` first reads the clock at the start of the sync. That reading must precede the
-        // simulated sync above.
+        // `release` takes its first clock reading as the start of the sync. Return `began` for that
+        // reading, so that the measured duration includes the simulated sync above.
         let first_reading = Cell::new(Some(began));
         let clock = || first_reading.take().unwrap_or_else(Instant::now) - start;
         let done = self.process.release(batch, &mut self.disk, clock);

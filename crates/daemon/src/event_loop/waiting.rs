@@ -16,10 +16,10 @@ pub(super) struct Waiter {
     timer: Alarm,
     /// When the timer fires.
     timer_at: Duration,
-    /// `None` on a virtual host, which has no in-process pipes.
+    /// The runtime's counters. `None` in a virtual-time test, which doesn't need them.
     runtime: Option<RuntimeMetrics>,
-    /// The runtime's park count at the start of the latest step. The runtime polls its sockets each
-    /// time it parks.
+    /// How often the runtime had parked (gone idle) when the latest step began. The runtime polls
+    /// its sockets each time it parks.
     parks: u64,
 }
 
@@ -29,7 +29,7 @@ impl Waiter {
         Waiter { start, timer: Alarm::new(), timer_at: Duration::MAX, runtime, parks: 0 }
     }
 
-    /// Whether the timer must be set again for `wake_at`. A timer that fires at or before `wake_at`
+    /// Whether the timer must be set again for `wake_at`. A pending timer that will fire too early
     /// is left alone, so that repeatedly postponing a deadline costs nothing.
     #[inline]
     pub(super) fn is_outdated(&self, wake_at: Duration) -> bool {
@@ -52,9 +52,9 @@ impl Waiter {
         })
         .await;
 
-        // While in-process pipes keep the runtime busy, it polls its sockets only every few dozen
-        // tasks. Remote peers would then wait for a few dozen syncs. Yielding makes the runtime
-        // poll the sockets.
+        // Messages from the other roles of this process can keep the runtime from parking. It then
+        // polls its sockets only once every few dozen tasks, so remote peers could wait for a few
+        // dozen syncs. If it hasn't parked since the last step, yield to make it poll the sockets.
         if let Some(runtime) = &self.runtime {
             if runtime.worker_park_count(0) == self.parks && first.is_some() {
                 tokio::task::yield_now().await;

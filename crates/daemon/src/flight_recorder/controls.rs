@@ -1,9 +1,12 @@
-//! The flight recorder's ring of control messages.
+//! Records the recent control messages for the flight recorder, which is the always-on trace of a
+//! process's messages. Control messages are the auxiliary ones, such as health reports.
 //!
-//! The released format of trace events has no variant for control messages, so these messages have
-//! their own ring and their own request. Some control messages are repeated at every tick. Repeated
-//! messages of the same kind, peer and direction therefore form a *run*, which is a single entry.
-//! When the ring is full, the least recently extended run is evicted.
+//! They have a ring buffer of their own, and are requested separately, because the wire format of
+//! trace events is frozen and has no variant for them.
+//!
+//! Some control messages are repeated at every tick. So messages with the same kind, peer and
+//! direction are merged into a single entry, called a *run*. When the ring is full, the run whose
+//! last message is oldest is evicted.
 
 use std::collections::VecDeque;
 

@@ -1,9 +1,11 @@
 //! The threads that measure a daemon from outside its event loop.
 //!
 //! The watchdog thread sends the loop a tick every second, and more often while something looks
-//! slow. The delay until the loop handles a tick shows whether the process gets enough CPU. A
-//! blocked loop can't log, so the watchdog thread logs the warning for it. A second thread times
-//! test syncs on a learner's disk, because a learner syncs too rarely to reveal a slow disk.
+//! slow. The delay until the loop handles a tick shows whether the process gets enough CPU. If the
+//! loop is blocked, the watchdog thread logs a warning.
+//!
+//! A second thread *probes* a learner's disk: it times a test sync every second. The learner's own
+//! syncs are too rare to reveal a slow disk.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -21,9 +23,9 @@ use tracing::{Span, warn};
 const TICK: Duration = Duration::from_millis(250);
 /// The mean time between two ticks while nothing looks slow.
 const CALM_TICK: Duration = Duration::from_secs(1);
-/// The loop counts as blocked if a tick is still unhandled after this many waits of `TICK`.
-/// Counting waits instead of elapsed time distinguishes a blocked loop from a process that was
-/// suspended as a whole.
+/// The loop counts as blocked if a tick is still unhandled after the watchdog has waited this many
+/// times for `TICK`. The watchdog counts its waits rather than the elapsed time, so that it doesn't
+/// warn after the whole process was suspended.
 const BLOCKED_TICKS: u32 = 8;
 /// The time between two probes of the disk.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,8 +72,8 @@ impl Watchdog {
         let span = Span::current();
 
         if host::is_virtual() {
-            // A virtual host has no delays to measure, but the loop does periodic work at each
-            // tick.
+            // A virtual-time test has no delays to measure. Send ticks anyway, because the loop
+            // does its periodic work at each tick.
             host::spawn(async move {
                 while alive.strong_count() > 0 {
                     tokio::time::sleep(CALM_TICK).await;
@@ -82,7 +84,7 @@ impl Watchdog {
         }
 
         let tick = move || span.in_scope(|| send_ticks(node, &alive, send));
-        // A thread that can't start costs only diagnostics.
+        // Ignore a failure to start a thread, because the role can run without it.
         let _ = thread::Builder::new().name("watchdog".into()).spawn(tick);
 
         if let (NodeId::Learner(_), Some(lock)) = (node, lock) {
@@ -111,8 +113,8 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
     let mut was_blocked = false;
     let mut interval = CALM_TICK;
     while alive.strong_count() > 0 {
-        // The pause is random, because a fixed pause could stay in phase with the period of a CPU
-        // quota, and never be throttled.
+        // Randomize the pause. Under a CPU quota, a fixed pause could always end in the unthrottled
+        // part of the quota's period, and the watchdog would never notice the throttling.
         let pause = interval.mul_f64(0.5 + host::random::<f64>());
         let due = Instant::now() + pause;
         let (handled, outcome) = mpsc::channel();
@@ -123,8 +125,8 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
         while alive.strong_count() > 0 {
             let outcome = outcome.recv_timeout(TICK);
             if outcome != Err(RecvTimeoutError::Timeout) {
-                // `Tick::repeat_soon` sends on the channel. Dropping the tick only disconnects the
-                // channel.
+                // The loop has handled the tick. A message means that it called
+                // `Tick::repeat_soon`. A disconnected channel means that it just dropped the tick.
                 interval = if outcome.is_ok() { TICK } else { CALM_TICK };
                 break;
             }
@@ -143,9 +145,12 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
     }
 }
 
-/// Periodically syncs the lock file. This writes nothing, but waits for the device like any sync. A
-/// failed sync of the role's data must end the process (S3). No data depends on the lock file, so
-/// ignoring an error here can't hide such a failure from the role.
+/// Periodically syncs the lock file, and times the sync. This writes nothing, but waits for the
+/// device like any sync.
+///
+/// The lock file is used because no data depends on it. Syncing a data file here could swallow an
+/// error that the role must see, since a failed sync of its data must end the process (rule S3 of
+/// the specification).
 fn probe(lock: &std::path::Path, state: &Weak<Mutex<Probe>>) {
     let Ok(file) = File::open(lock) else { return };
     let set = |probe| state.upgrade().map(|it| *it.lock().unwrap_or_else(PoisonError::into_inner) = probe);

@@ -36,7 +36,8 @@ impl Pass {
     pub(super) fn start(directory: PathBuf, targets: Vec<ScrubTarget>, bytes_per_s: u64) -> Pass {
         let (sender, findings) = mpsc::channel();
 
-        // A virtual host has neither threads nor a real clock.
+        // A virtual-time test has neither threads nor a real clock, so run the whole scrub right
+        // here.
         if host::is_virtual() {
             let pace = Arc::new(Pace::new(u64::MAX));
             run(&directory, targets, &pace, &sender);
@@ -94,8 +95,8 @@ fn run(directory: &Path, targets: Vec<ScrubTarget>, pace: &Pace, findings: &Send
             verify(&mut reader, length)
         };
 
-        // Retry once. An error caused by a transient fault on the path from the disk, or by a
-        // concurrent write, doesn't recur.
+        // Retry once before reporting the file. A concurrent write, or a transient fault between
+        // the disk and memory, causes an error that doesn't recur.
         let finding = match attempt().or_else(|_| attempt()) {
             Ok(()) => continue,
             Err(error) if is_corruption(&error) => Finding::Corrupt(name, error),
@@ -106,12 +107,12 @@ fn run(directory: &Path, targets: Vec<ScrubTarget>, pace: &Pace, findings: &Send
         }
     }
 
-    // The scrub may have been cancelled.
+    // The receiver is gone if the scrub was cancelled.
     let _ = findings.send(Finding::End { files, bytes: pace.read_bytes.load(Relaxed) });
 }
 
-/// Whether the error means that data is lost. Bad sectors and file systems with checksums report
-/// the loss as an OS error number.
+/// Whether the error means that data is lost. The OS error numbers are those for a bad sector, and
+/// for a checksum mismatch in the file system.
 fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound)
         || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::NODATA))

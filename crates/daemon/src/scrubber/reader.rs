@@ -1,5 +1,7 @@
-//! Reads a file from the device at a limited rate. The page cache is bypassed, because it may hold
-//! an intact copy of a corrupt block, and because a scrub must not evict the role's working set.
+//! Reads a file at a limited rate for a scrub, which is a background check for corruption.
+//!
+//! The page cache is bypassed for two reasons. It may hold an intact copy of a block that is
+//! corrupt on the device, and a scrub must not evict the pages that the role uses.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -12,7 +14,7 @@ use std::time::Duration;
 
 use rustix::fs::{OFlags, fcntl_setfl};
 
-/// The size of one read. One of the role's syncs may have to wait behind such a read.
+/// The size of one read. It is small, because a sync by the role may have to wait behind a read.
 const READ_BYTES: usize = 128 << 10;
 /// The alignment that direct I/O needs.
 const ALIGNMENT: usize = 4 << 10;
@@ -60,7 +62,8 @@ impl<'a> UncachedReader<'a> {
     pub(super) fn open(path: &Path, pace: &'a Pace) -> io::Result<(Self, u64)> {
         let file = File::open(path)?;
         let length = file.metadata()?.len();
-        // A file system without direct I/O is read through its cache.
+        // If the file system doesn't support direct I/O, this fails, and the reads use the page
+        // cache.
         #[cfg(target_os = "linux")]
         let _ = fcntl_setfl(&file, OFlags::DIRECT);
 
@@ -72,7 +75,8 @@ impl<'a> UncachedReader<'a> {
         let start = self.buffer.as_ptr().align_offset(ALIGNMENT);
         let aligned = &mut self.buffer[start..start + READ_BYTES];
         let bytes = match self.file.read_at(aligned, self.offset) {
-            // The device needs a larger alignment, or the previous read was short.
+            // Direct I/O has rejected the alignment, so continue through the page cache. Either the
+            // device needs a larger alignment, or a short read has left the offset unaligned.
             Err(error) if error.kind() == ErrorKind::InvalidInput => {
                 fcntl_setfl(&self.file, OFlags::empty())?;
                 self.file.read_at(aligned, self.offset)?

@@ -1,9 +1,12 @@
-//! Bounds the memory used by messages to peers that read too slowly (I14).
+//! Bounds the memory used by messages to peers that read too slowly (invariant I14 of the
+//! specification). There are two limits:
 //!
-//! Each peer may have `peer_queue_bytes` queued, and all clients together four times as much.
-//! Beyond the first limit, messages are dropped. Beyond the second, the client with the longest
-//! queue is disconnected. A client isn't disconnected for that reason if it is the only slow one,
-//! because a single reply may exceed the limit, and could then never be delivered.
+//! - If more than `peer_queue_bytes` are queued for one peer, further messages to it are dropped.
+//! - If more than four times as much is queued for all slow clients together, the client with the
+//!   longest queue is disconnected.
+//!
+//! The second limit applies only if several clients are slow. Otherwise a single reply that exceeds
+//! the limit could never be delivered.
 
 use std::time::Duration;
 
@@ -31,9 +34,9 @@ impl<M: Payload + Send + 'static> Transport<M> {
         let is_crowded = self.slow_clients.len() > 1 && total_bytes / 4 > max_bytes;
         let slowest = if is_crowded { self.slow_clients.iter().copied().max_by_key(queued) } else { None };
 
-        // A watcher interprets silence as "nothing has changed", so its reply can't simply be
-        // dropped. It receives a small `Busy` reply instead, and retries. If even the `Busy`
-        // replies pile up, the watcher is disconnected.
+        // Don't silently drop the reply to a query, because a watcher would take the silence to
+        // mean that nothing has changed. Send a small `Busy` reply instead, which makes the client
+        // retry. If even the `Busy` replies pile up, disconnect the client.
         let busy = if queued_bytes > max_bytes { self.busy_reply_for(message) } else { None };
         let is_overflowing = busy.is_some() && queued_bytes - max_bytes > 2 * CAP_CLIENT as u64;
         if let Some(socket) =

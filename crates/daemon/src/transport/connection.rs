@@ -1,9 +1,12 @@
 //! The tasks of one connection: one dials a peer, another reads until the connection ends. Both
 //! only pass inputs to the event loop.
 //!
-//! Inbound flow control is credit-based, which bounds the memory (I14). At most `inbound_bytes` of
-//! a connection's frames may have been read but not yet handled. At that limit, reading pauses, and
-//! TCP's flow control slows the sender. A malformed frame ends only its own connection.
+//! Credit-based flow control bounds the memory for inbound frames (invariant I14 of the
+//! specification). A connection has `inbound_bytes` of credit. Each frame uses some credit from
+//! when it is read until it is handled. When the credit runs out, reading pauses, and TCP's flow
+//! control slows the sender.
+//!
+//! A malformed frame ends only its own connection.
 
 use std::sync::Arc;
 
@@ -22,8 +25,8 @@ use tracing::warn;
 
 use crate::inbox::{Chore, InboxSender, Input, Peer};
 
-/// The minimum credit that a trace request or a control message consumes. It is the size that the
-/// reply may have.
+/// The minimum credit that a trace request or a control message uses. Such a request is small, but
+/// its reply may be this large, so it is charged for the reply.
 const REPLY_CREDIT_BYTES: usize = 64 << 10;
 
 /// A handle that aborts its task when it is dropped.
@@ -111,8 +114,8 @@ pub(crate) async fn read<M: Payload>(
                     inputs.chore(Chore::Forbidden(user.clone()));
                     return inputs.ended(connection, "asked for what no user may");
                 }
-                // Hints have no reply, and may precede each of a client's requests, so they consume
-                // only their own size.
+                // These two messages are hints that modify the client's next requests. They have no
+                // reply and may be frequent, so they are charged only their own size.
                 let is_hint = matches!(*control, Control::OldValues(_) | Control::Select(..));
                 let credit = acquire(if is_hint { bytes } else { bytes.max(REPLY_CREDIT_BYTES) }).await;
                 inputs.send(Input::Control(from, control, credit));

@@ -1,8 +1,9 @@
-//! Accepts connections, and passes each one that sends a greeting within `hello_timeout_ms` to the
-//! event loop.
+//! Accepts connections, and passes them to the event loop. A connection must send its greeting (its
+//! first frame) within `hello_timeout_ms`.
 //!
-//! The number of concurrent handshakes is limited, which bounds the memory (I14). At the limit, the
-//! oldest handshake is closed, so that many slow peers can't lock out a fast one.
+//! The number of concurrent handshakes is limited, which bounds the memory use (invariant I14 of
+//! the specification). At the limit, the oldest handshake is closed, so that many slow peers can't
+//! lock out a fast one.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -121,9 +122,10 @@ impl Listener {
     }
 }
 
-/// Raises the limit of open files, and lowers the `connections` setting to fit that limit. The
-/// setting applies to each of the process's `roles`. File descriptors must remain for members and
-/// handshakes even if every role has its maximum number of clients.
+/// Raises the limit of open files. Then lowers the `connections` setting, if necessary, to fit that
+/// limit. The setting is the number of clients per role, and `roles` is the number of roles in this
+/// process. Even if every role has that many clients, file descriptors must remain for members and
+/// handshakes.
 pub(crate) fn fit_connections_to_fd_limit(cluster: &mut Cluster, roles: usize) {
     file_limit::raise_limit();
     let files = file_limit::connection_limit();
@@ -166,7 +168,8 @@ pub(crate) async fn listen(
         }
 
         if handshakes.len() >= max {
-            // First let the handshakes whose hellos have already arrived finish.
+            // Before closing a handshake to make space, yield, so that handshakes whose greetings
+            // have already arrived can finish.
             tokio::task::yield_now().await;
         }
         handshakes.retain(|task| !task.is_finished());

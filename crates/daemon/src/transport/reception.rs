@@ -22,12 +22,14 @@ use crate::http;
 use crate::inbox::{Chore, Inbound, InboxHandle};
 use crate::probes::Probes;
 
-/// The number of hellos that are buffered for a slow subscriber.
+/// How many hellos (the first messages of handshakes) are buffered for a slow subscriber of
+/// `Reception::hellos`.
 const KEPT_HELLOS: usize = 32;
 
 /// The state that the handshakes at all ports of a process share.
 pub(crate) struct Reception {
-    /// With external certificates, only the hosts of this cluster's members may connect.
+    /// The current cluster. If the certificates were given with etcd's flags, only the hosts of its
+    /// members may connect.
     cluster: Mutex<Arc<Cluster>>,
     /// The names of `--host-whitelist`.
     hosts: Arc<[String]>,
@@ -90,8 +92,8 @@ impl Reception {
             if self.is_server() {
                 let addressee = Addressee::of(&mut socket).await?;
                 // If the peer names none of these roles, use the first running role, because any
-                // role can report the roster. The acceptor is first in the list, and has the roster
-                // on its disk.
+                // role can report the roster. The acceptor comes first, and is the best choice
+                // because it has the roster on its disk.
                 let named = roles.iter().find(|role| addressee.is(role.node()));
                 role = named.or_else(|| roles.iter().find(|role| role.is_open())).unwrap_or(role);
                 if !addressee.is_web {
@@ -127,8 +129,9 @@ impl Reception {
         let waits_for_disk = disk_waits().contains_key(&role.node());
         let spawner = if waits_for_disk { None } else { role.loaded().await };
 
-        // If the role's thread is stuck, it never drops an aborted task, and the socket would leak.
-        // This future therefore owns the socket until the task starts running.
+        // Give the task only a weak reference to the socket, which it takes when it starts running.
+        // If the role's thread is stuck, the task neither runs nor gets dropped. A task that owned
+        // the socket would then keep it open after the handshake has timed out.
         let socket = Arc::new(Mutex::new(Some(socket)));
         let offered = Arc::downgrade(&socket);
         let reception = Arc::clone(self);
@@ -200,7 +203,7 @@ impl Reception {
         Ok(())
     }
 
-    /// Runs a handshake with a timeout, and has `role` log a failure.
+    /// Runs a handshake with a timeout. A failure is passed to `role`'s event loop, which logs it.
     async fn run(
         &self,
         role: &InboxHandle,
