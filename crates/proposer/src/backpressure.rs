@@ -1,13 +1,14 @@
-//! Backpressure: how a proposer refuses proposals, so that its queues stay bounded (I14).
+//! Backpressure: a proposer refuses proposals under overload, so that its queues stay bounded (rule
+//! I14 of the specification).
 //!
-//! A refusal guarantees that no command of the proposal was assigned a slot, so a retry is safe
-//! (S9: a command takes effect at most once). In the following cases, the client gets the reply
-//! `Busy`, and retries after a pause. A *caller* is a tenant, the unit of fair scheduling.
+//! A refusal guarantees that no command of the proposal was assigned a slot. So the client can
+//! retry, and no command takes effect twice (rule S9). In the following cases, the client gets the
+//! reply `Busy`, and retries after a pause:
 //!
-//! * No Phase-2 quorum of acceptors has free space (`progress.rs`).
-//! * No subscribed member learner can take more commands (`subscribers.rs`).
+//! * No Phase-2 quorum of acceptors has free disk space (`progress.rs`).
+//! * The learners can't take more commands (`subscribers.rs`).
 //! * The leader's queue is full, or drains too slowly (`leader/pipeline.rs`).
-//! * The caller's own queue is full, or drains too slowly (`fair_queue.rs`).
+//! * The queue of the client's tenant is full, or drains too slowly (`fair_queue.rs`).
 
 use synod_protocol::NodeId;
 use synod_protocol::message::{ProposeRefusal, ToClient, ToLearner};
@@ -26,8 +27,9 @@ pub(crate) fn refuse(from: NodeId, tag: u64, reason: ProposeRefusal, effects: &m
     match from {
         NodeId::Client(client) => effects.send(client, ToClient::Refused { tag, reason }),
         NodeId::Learner(learner) => effects.send(learner, ToLearner::Refused { tag, reason }),
-        // The fair queue records this proposer as the sender of the pieces of a split proposal. The
-        // client must not get a refusal, because other pieces may already have slots.
+        // This is a piece of a large proposal that the fair queue has split. Such pieces name this
+        // proposer as their sender. The client gets no refusal, because other pieces may already
+        // have slots.
         NodeId::Proposer(_) => debug!(?reason, "drops a piece of a proposal from the fair queue"),
         NodeId::Acceptor(_) => unreachable!("proposals of {from} are misdirected"),
     }

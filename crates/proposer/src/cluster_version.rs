@@ -1,8 +1,9 @@
-//! Determines the cluster version that the leader writes into batch headers. That version never
-//! decreases, and must be one that the learners support (S7).
+//! Determines the cluster version that the leader writes into the header of each batch. Learners
+//! apply the batch by the rules of that version. The cluster version never decreases, and the
+//! learners must support it (rule S7 of the specification).
 //!
-//! The leader uses the highest version that its process has learned, or that a member learner has
-//! seen in the log. A cluster that was formed by an older release may have no version yet. Such a
+//! The leader uses the highest version that it knows of, from its own process or from a learner's
+//! subscription. A cluster that was formed by an older release may have no version yet. Such a
 //! cluster moves to version 2 once every learner allows that version, as it would under the older
 //! release.
 
@@ -18,9 +19,11 @@ pub(crate) struct HeaderVersion {
     known: Option<ClusterVersion>,
     /// The highest version that each learner allows. An entry is kept when its learner disconnects.
     allowed: BTreeMap<LearnerId, BatchVersion>,
-    /// Whether all member learners have lost their table of lease owners, because a release without
-    /// that table wrote their state. No learner can then restore the table for another. The leader
-    /// proposes at version 1 instead, which clears the table on all learners.
+    /// Whether every member learner has lost its table of lease owners, which version 2 needs. A
+    /// learner loses the table if a release that doesn't have it rewrites the learner's state.
+    ///
+    /// If all have lost the table, no learner can copy it from another. The leader then writes
+    /// version 1 instead of 2 into its batches, which clears the table on all learners.
     are_owners_lost: bool,
 }
 
@@ -34,9 +37,11 @@ impl HeaderVersion {
         self.known = self.known.max(Some(version));
     }
 
-    /// Records a subscription of `learner`. `allowed` is the highest version that the learner
-    /// allows, and `used` is the version that it has seen in the log. `subscribed` lists all
-    /// subscribed learners, including observers.
+    /// Records a subscription of `learner`, which may raise the cluster version to 2.
+    ///
+    /// - `allowed` is the highest version that the learner allows the leader to use.
+    /// - `used` is the version that the learner knows to be in use already.
+    /// - `subscribed` lists all subscribed learners, including observers.
     pub(crate) fn on_subscribe(
         &mut self,
         learner: LearnerId,

@@ -1,15 +1,16 @@
-//! Fair scheduling of proposals among callers (tenants), so that a noisy neighbour can't starve the
-//! others (A8: no user can take all of the cluster's time or memory).
+//! Fair scheduling of proposals among tenants, so that a noisy neighbour can't starve the others
+//! (rule A8 of the specification). The code calls a tenant a *caller*.
 //!
 //! The leader's *window* limits the slots and bytes in flight. While the window has space for a
 //! proposal, the proposal passes at once. Once the window is full, proposals wait in one queue per
-//! *flow*, which is usually one caller. Free slots are then filled by deficit round robin, with the
-//! size of a batch as the quantum. A flow that uses less than its quantum never waits here.
+//! *flow*, which is usually one tenant. Free slots are then filled by deficit round robin: in each
+//! round, a flow may send one batch's worth of commands, its *quantum*. A flow that uses less than
+//! its quantum never waits here.
 //!
-//! Commands can't be reordered once they are in the log, so a backlog must not form at the learners
-//! either. A short transaction may take the learners a long time to apply. Learners therefore
-//! report the callers that send expensive transactions. Each of those callers gets a [`TxnWindow`],
-//! which limits its transactions in flight, and which later reports advance.
+//! A tenant could also delay the others at the learners, which must apply commands in log order.
+//! Even a transaction of a few bytes may take a long time to apply. So learners report the tenants
+//! that send expensive transactions. Each of those tenants gets a [`TxnWindow`], which limits how
+//! many of its transactions may be waiting to be applied.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -42,11 +43,12 @@ pub(crate) enum Admission {
 /// The proposals that wait for their turn.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FairQueue {
-    /// The network address of each client, which identifies the caller of its unsigned commands.
+    /// The tenant for each client's network address. Commands without an authenticated user are
+    /// charged to that tenant.
     addresses: BTreeMap<ClientId, CallerId>,
     queue: RoundRobin<Flow, Waiting>,
     txn_windows: BTreeMap<CallerId, TxnWindow>,
-    /// A clock that counts resend rounds. It advances only while a proposal is waiting or a caller
+    /// A clock that counts resend rounds. It advances only while a proposal is waiting or a tenant
     /// has a transaction window.
     resend_round: u64,
 }
@@ -54,30 +56,34 @@ pub(crate) struct FairQueue {
 /// A waiting proposal, or a piece of a proposal that was split.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Waiting {
-    /// The process that is notified of a refusal. For a piece, this is the proposer itself. The
-    /// client must not get a refusal, because other pieces may be chosen (S9: a command takes
-    /// effect at most once). The client retries the proposal as if it had been lost.
+    /// The process that is notified if this entry is refused. A piece names this proposer instead
+    /// of the client. A refusal would tell the client that none of its commands takes effect, but
+    /// other pieces may still be chosen. So the client gets no reply, and retries as if the
+    /// proposal had been lost.
     from: NodeId,
     propose: Propose,
     /// The number of commands in `propose`.
     count: u32,
-    /// The bytes that this entry counts towards the queue's memory limit (I14). The pieces of a
-    /// proposal together count no more than the whole proposal.
+    /// The bytes that this entry counts towards the queue's memory limit. The pieces of a proposal
+    /// together count no more than the whole proposal.
     bytes: u64,
     /// The resend round in which the proposal arrived.
     since: u64,
 }
 
-/// The expensive transactions of one caller that have left the queue and aren't applied yet.
-/// Together they may cost two of the learners' quanta, or more if round trips are long. At least
-/// two transactions are always allowed, so that one can be chosen while the other is applied.
+/// Limits how many of one tenant's expensive transactions have left the queue, but aren't applied
+/// yet.
+///
+/// Together, these transactions may cost twice the work that a learner grants a tenant per round
+/// (`quantum_bytes`). The limit is higher if round trips are long. At least two transactions are
+/// always allowed, so that one can be chosen while the other is applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct TxnWindow {
     /// For each transaction, the lowest slot that it may have been assigned.
     slots: VecDeque<Slot>,
     /// The maximum number of transactions in the window.
     max_len: u64,
-    /// The resend round in which a learner last reported the caller's cost.
+    /// The resend round in which a learner last reported the cost of this tenant's transactions.
     since: u64,
 }
 
@@ -97,7 +103,7 @@ impl FairQueue {
         self.queue.is_idle()
     }
 
-    /// Whether no proposal waits, and no caller's transactions are limited.
+    /// Whether no proposal waits, and no tenant has a transaction window.
     #[inline]
     fn is_clear(&self) -> bool {
         self.queued_bytes() == 0 && self.txn_windows.is_empty()
@@ -117,9 +123,10 @@ impl FairQueue {
         self.addresses.remove(&client);
     }
 
-    /// Handles a learner's report: the learner has applied the slots up to `applied`, and `costs`
-    /// has the cost of one transaction of each listed caller, in bytes of work. A caller has a
-    /// window only while that cost exceeds the size of a batch.
+    /// Updates the transaction windows from a learner's report. The learner has applied the slots
+    /// up to `applied`. `costs` lists tenants with the cost of one of their transactions, where
+    /// work is measured in bytes. A tenant has a transaction window only while that cost exceeds
+    /// `batch_bytes`.
     pub(crate) fn on_txn_costs(&mut self, applied: Slot, costs: &[(CallerId, u64)], tuning: &Tuning) {
         for &(caller, cost) in costs {
             if cost <= tuning.batch_bytes {
@@ -159,8 +166,8 @@ impl FairQueue {
         self.schedule(from, propose, count, free, tuning)
     }
 
-    /// The slow path of `admit`, for when the window is full, proposals are waiting, or some caller
-    /// has a transaction window.
+    /// The slow path of `admit`. It runs if the leader's window is full, proposals are waiting, or
+    /// some tenant has a transaction window.
     #[cold]
     fn schedule(
         &mut self,
@@ -172,7 +179,7 @@ impl FairQueue {
     ) -> Admission {
         let cost = cost(&propose.commands, count, tuning);
 
-        // This queue and the pipeline's queue together stay within `queue_bytes` (I14).
+        // The `queue_bytes` setting limits the sum of this queue and the leader's main queue.
         let free_bytes = free.queue_bytes.saturating_sub(self.queued_bytes());
         if propose.commands.len() as u64 > free_bytes {
             return Admission::QueueFull;
@@ -192,17 +199,18 @@ impl FairQueue {
             return Admission::Immediate;
         }
 
-        // Keepalives go to the front of their flow's queue, so that a caller doesn't lose its
-        // leases because of its own backlog.
+        // Renewals of leases and sessions go to the front of their flow's queue, so that a tenant
+        // doesn't lose its leases because of its own backlog.
         let is_urgent = operations(&propose.commands).all(|it| it.is_some_and(is_keepalive));
         let (since, own_bytes) =
             self.queue.backlog(flow).map_or((self.resend_round, 0), |(first, bytes)| (first.since, bytes));
 
-        // Clients retry unanswered proposals, so a queue that drains too slowly would keep growing.
+        // Refuse the proposal if the first entry of its flow has waited too long. Clients retry
+        // unanswered proposals, so a queue that drains too slowly would keep growing.
         let is_stale = since + STALE_ROUNDS <= self.resend_round && !is_urgent;
 
-        // A proposal counts as at least `CALL_BYTES`. That minimum is capped, so that an empty
-        // queue accepts any proposal that fits, however small `queue_bytes` is.
+        // A small proposal counts as `CALL_BYTES`, the fixed cost of a request. If `queue_bytes` is
+        // even smaller, it counts as that, or else the queue could accept no proposal at all.
         let bytes = CALL_BYTES.min(tuning.queue_bytes).max(propose.commands.len() as u64);
         let waiting = Waiting { from, propose: propose.clone(), count, bytes, since: self.resend_round };
         if is_stale || bytes > free_bytes || !within_quota(own_bytes, self.queued_bytes(), tuning.queue_bytes)
@@ -241,8 +249,8 @@ impl FairQueue {
                 continue;
             };
 
-            // Split a proposal that exceeds a batch. A caller with a transaction window is served
-            // one command at a time, so that each transaction can be counted.
+            // Split a proposal that is larger than a batch. If the tenant has a transaction window,
+            // split it into single commands, so that each transaction can be counted.
             let window = self.txn_windows.get_mut(&flow.caller());
             let max_commands = if window.is_some() { 1 } else { tuning.batch_commands };
             if let Some(pieces) = waiting.split(max_commands, tuning.batch_bytes) {
@@ -256,7 +264,8 @@ impl FairQueue {
                 continue;
             }
 
-            // A transaction needs space in its caller's transaction window.
+            // If the tenant's transaction window is full, put the transaction back, and go on to
+            // the next flow.
             if let Some(window) = window
                 && matches!(operations(&waiting.propose.commands).next(), Some(Some(Operation::Txn { .. })))
             {
@@ -303,9 +312,9 @@ impl Waiting {
     }
 }
 
-/// How much of a batch `count` commands fill, in bytes. A batch is limited both in bytes and in
-/// commands, and the larger share counts. For example, commands that make up half of
-/// `batch_commands` cost at least half of `batch_bytes`, however short they are.
+/// The share of a batch that `count` commands take up, expressed in bytes. A batch is limited both
+/// in bytes and in commands, and the larger share counts. For example, if `batch_commands` is 100,
+/// then 50 commands cost at least half of `batch_bytes`, however short they are.
 fn cost(commands: &Value, count: u32, tuning: &Tuning) -> u64 {
     let by_number = u64::from(count).saturating_mul(tuning.batch_bytes) / tuning.batch_commands.max(1);
     by_number.max(commands.len() as u64)

@@ -1,6 +1,7 @@
-//! Handover: the leader transfers leadership to another proposer, so that clients don't have to
-//! wait for an election timeout. This follows Raft's leadership transfer (Ongaro's dissertation,
-//! section 3.10). Proposers exchange *notes*, which the acceptors relay.
+//! Handover: the leader transfers leadership to another proposer, its *successor*, so that clients
+//! don't have to wait for an election timeout. This follows Raft's leadership transfer (Ongaro's
+//! dissertation, section 3.10). Proposers have no connections to each other, so the acceptors relay
+//! their messages, which are called *notes*.
 //!
 //! 1. The leader *offers* leadership to a successor, and keeps serving. So an offer to a dead
 //!    successor causes no pause.
@@ -12,14 +13,19 @@
 //!    held.
 //!
 //! The leader learns of the successor's ballot like any other higher ballot, and steps down. If
-//! that doesn't happen in time, the leader resumes serving. No safety rule depends on this file: it
-//! only determines when Phase 1 begins, and a proposal is either held or refused, never both (S9: a
-//! command takes effect at most once). [`succession`] determines when a leader hands over without
-//! an operator's request.
+//! that doesn't happen in time, the leader resumes serving. A handover can't violate safety,
+//! because it only determines when Phase 1 begins. A proposal that was refused is never also held,
+//! so a client can safely retry it.
 //!
-//! A leader whose links are the [`bottleneck`] can't hand over, because its offer would be queued
-//! behind the values that it is sending. That leader steps down instead, and the other proposers
-//! hold an election.
+//! The leader may also hand over without an operator's request. For this purpose, each proposer
+//! that could take over (a *candidate*) sends the leader regular reports. They contain its
+//! priority, its *delay* (the extra time that it would add to a write), and its *handicap* (a
+//! condition that keeps it from serving well, such as having no learner). [`succession`] compares
+//! these reports.
+//!
+//! A leader whose network links are the [`bottleneck`] can't hand over, because its offer would be
+//! queued behind the values that it is sending. That leader steps down instead, and the other
+//! proposers hold an election.
 
 mod bottleneck;
 mod link_probe;
@@ -43,17 +49,18 @@ use link_probe::{LinkProbe, Targets};
 use succession::{Reason, Succession};
 
 /// The periodic timer, which by default fires about every 100 ms. At each tick, every proposer
-/// measures its delay, and the leader reviews the candidates: the proposers that could take over.
+/// measures its delay, and the leader checks whether a candidate should take over.
 pub(crate) const TICK: NamedTimer = NamedTimer::new("succession");
 /// The timer that fires when the other proposer of a handover hasn't done its step in time.
 pub(crate) const TIMEOUT: NamedTimer = NamedTimer::new("handover");
 /// A candidate reports to the leader once in this many ticks.
 const REPORT_TICKS: u64 = 5;
-/// A leader that has stepped down because its links were the bottleneck doesn't campaign for this
-/// many ticks, plus the round trips that its successor's election takes.
+/// After a leader has stepped down because its links were the bottleneck, it doesn't campaign for
+/// this many ticks, so that another proposer is elected. The time for that election's round trips
+/// is added.
 const ABSTAIN_TICKS: u64 = 20;
 
-/// The current state of the rest of the proposer, as far as the handover needs it.
+/// The facts about the rest of the proposer that the handover needs.
 #[derive(Clone, Debug)]
 pub(crate) struct Situation {
     pub(crate) id: ProposerId,
@@ -67,9 +74,11 @@ pub(crate) struct Situation {
     pub(crate) acceptors: Option<usize>,
     /// The number of acceptors that report another proposer as the live leader.
     pub(crate) acceptors_with_leader: usize,
-    /// The number of member learners that this proposer reaches and that could answer clients.
+    /// The number of member learners that are connected to this proposer and able to answer
+    /// clients.
     pub(crate) learners: usize,
-    /// The handicap that results from the state of this proposer's best learner.
+    /// The handicap that this proposer has because of its learners. The healthiest learner
+    /// determines it.
     pub(crate) handicap: Handicap,
     pub(crate) is_reconfiguring: bool,
     pub(crate) backlog: Backlog,
@@ -114,8 +123,8 @@ enum Step {
     #[default]
     Idle,
     /// The leader waits for `to` to reply that it is ready. If that fails, the leader tries the
-    /// `others` in order. `delay_ms` is the leader's delay if it hands over because it is slow, and
-    /// otherwise 0.
+    /// `others` in order. If the leader hands over because it is slow, `delay_ms` is its delay.
+    /// Otherwise `delay_ms` is 0.
     Offering { to: ProposerId, others: Vec<ProposerId>, delay_ms: u64 },
     /// The leader redirects proposals to `to`, and waits for that proposer's ballot. If the ballot
     /// doesn't arrive, the leader tries the `others`.
@@ -136,8 +145,8 @@ pub(crate) struct Handover {
     link_probe: LinkProbe,
     /// The remaining ticks during which this proposer doesn't campaign.
     abstain_ticks: u64,
-    /// The ballot of the leader to which this proposer last reported as a candidate, and the ticks
-    /// since that report.
+    /// This proposer's last report as a candidate: the ballot of the leader that received it, and
+    /// the ticks since then.
     reported: Option<(Ballot, u64)>,
 }
 
@@ -152,18 +161,18 @@ impl Handover {
         self.succession.on_pace(pace);
     }
 
-    /// The handicap of this proposer: the worse of `of_learners`, which results from the state of
-    /// its learners, and the handicap of narrow links.
+    /// The handicap of this proposer. This is `of_learners`, the handicap due to its learners, or
+    /// `NarrowLinks` if that is worse and its links are known to have low bandwidth.
     fn handicap(&self, of_learners: Handicap) -> Handicap {
         of_learners.max(if self.link_probe.is_narrow() { Handicap::NarrowLinks } else { Handicap::None })
     }
 
     /// The ticks that this proposer waits before it campaigns, to give fitter proposers a head
-    /// start. It waits for two election backoffs per level of its handicap. With the default
-    /// timeouts, that gives 3 ticks for narrow links, and 7 ticks without a learner.
+    /// start. Each level of its handicap adds twice the maximum election backoff. With the default
+    /// timeouts, the wait is 3 ticks for low-bandwidth links, and 7 ticks without a learner.
     ///
-    /// A handicap only delays the campaign. The cluster needs a leader even if no proposer is fit,
-    /// so that members can be replaced.
+    /// A handicap delays the campaign, but doesn't prevent it. Even if no proposer is fit, the
+    /// cluster needs a leader so that members can be replaced.
     pub(crate) fn head_start_ticks(&self, of_learners: Handicap, times: Timeouts) -> u64 {
         match self.handicap(of_learners) as u64 {
             _ if self.abstain_ticks > 0 => u64::MAX,
@@ -181,8 +190,9 @@ impl Handover {
         self.link_probe.on_reply(from, number, bytes, effects);
     }
 
-    /// How early the proposer `own` should campaign when the leader of the ballot `silent` has
-    /// fallen silent. This compares its priority with those of the other remaining proposers.
+    /// How early this proposer, `own`, should campaign now that the leader of the ballot `silent`
+    /// is silent. The result depends on how its priority compares with the priorities of the other
+    /// proposers, not counting that leader.
     pub(crate) fn precedence(&self, own: ProposerId, silent: Ballot, rosters: &Rosters) -> Precedence {
         let priority = |id| self.placement.priority(id);
         let rivals = rosters.now.proposers().filter(|id| *id != own && *id != silent.proposer);
@@ -209,9 +219,9 @@ impl Handover {
         known.iter().copied().chain(unknown).collect()
     }
 
-    /// Sets the timer of the next tick. The interval is random, because a fixed interval could fall
-    /// in step with the period of a CPU quota. The timer would then never be late, and the
-    /// throttling would go unnoticed.
+    /// Sets the timer of the next tick. The interval is random, so that CPU throttling is noticed.
+    /// A proposer detects throttling by this timer firing late. A fixed interval could fall in step
+    /// with the period of a CPU quota, and would then never be late.
     pub(crate) fn set_tick(times: Timeouts, effects: &mut Out) {
         effects.set_named_timer(
             TICK,
@@ -290,8 +300,8 @@ impl Handover {
     }
 
     /// Reports to the leader whether this proposer could take over. A report is sent when that
-    /// answer or the leader's ballot changes, and a candidate repeats it every `REPORT_TICKS`
-    /// ticks.
+    /// answer changes, and when there is a new ballot. A candidate also repeats its report every
+    /// `REPORT_TICKS` ticks.
     fn report(&mut self, situation: &Situation, effects: &mut Out) {
         let Some(leader) = situation.other_leader() else { return };
         match (situation.peers().filter(|_| !self.is_stopping), self.reported.take()) {
@@ -346,8 +356,8 @@ impl Handover {
             return self.report(situation, effects);
         }
 
-        // A new leader may not have received the candidates' reports yet, so it tries all
-        // proposers.
+        // A new leader may not have received the candidates' reports yet. So it tries all
+        // proposers, and not only the known candidates.
         let successors = if self.succession.is_new_leader() {
             self.successors(situation)
         } else {
@@ -401,8 +411,8 @@ impl Handover {
         effects.set_named_timer(TIMEOUT, Delay::exactly(timeout_ms));
     }
 
-    /// A candidate's usual round trip to a quorum. The reported value is capped, because it may be
-    /// implausibly large.
+    /// The usual round-trip time from a candidate to a quorum of acceptors. The candidate's report
+    /// is capped, because it may be implausibly large.
     fn distance_ms(&self, candidate: ProposerId, situation: &Situation) -> u64 {
         self.succession.round_trip_ms(candidate).min(10 * situation.times.patience_ms())
     }
@@ -437,8 +447,8 @@ impl Handover {
         effects: &mut Out,
     ) -> Action {
         let is_successor = self.successor() == Some(from);
-        // A note about any other ballot is stale, or is a duplicate of a note that has already
-        // taken effect.
+        // Accept the leader's notes only for the highest known ballot. A note for any other ballot
+        // is stale, or repeats a note that has already taken effect.
         let is_from_leader =
             |ballot: Ballot| ballot == situation.ballot && situation.other_leader() == Some(from);
         let can_lead = situation.peers().is_some() && !self.is_stopping;
@@ -523,7 +533,8 @@ impl Handover {
             Step::Holding(held, bytes)
                 if *bytes + (propose.commands.len() as u64) < config.tuning.queue_bytes =>
             {
-                // Even an empty proposal takes memory, which must stay bounded (I14).
+                // Count the entry's overhead too. Otherwise empty proposals could take unlimited
+                // memory.
                 *bytes += (propose.commands.len() + size_of::<(NodeId, Propose)>()) as u64;
                 held.push((from, propose.clone()));
             }

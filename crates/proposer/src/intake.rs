@@ -1,6 +1,9 @@
-//! Admission of proposals into the leader's pipeline. A proposal is refused (backpressure), waits
-//! in the fair queue, or enters the pipeline at once. Lease expiries that could overtake a renewal
-//! are removed on the way.
+//! Admission of proposals into the leader's pipeline, which batches commands and assigns them
+//! slots. A proposal is refused (backpressure), waits in the fair queue, or enters the pipeline at
+//! once.
+//!
+//! This file also drops commands that would expire a lease while a renewal of that lease is being
+//! held up.
 
 mod write_stall;
 
@@ -17,8 +20,8 @@ use crate::renewals::DelayedRenewals;
 use crate::timer::Out;
 use write_stall::WriteStall;
 
-/// The proposals that aren't in the pipeline yet, and the state that protects delayed lease
-/// renewals.
+/// The proposals that aren't in the pipeline yet, and the state that keeps leases from expiring
+/// while their renewals are held up.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Intake {
     pub(crate) fair_queue: FairQueue,
@@ -46,8 +49,9 @@ impl Intake {
     ) -> Result<(), ProposeRefusal> {
         let mut count = command::count(&propose.commands).ok_or(ProposeRefusal::Malformed)?;
 
-        // Learners propose the expiries of leases. Remove the expiries that could overtake a
-        // renewal which is queued, or is about to be retried (D24).
+        // Learners propose the commands that expire leases. Drop such a command if a renewal of the
+        // lease is queued, or is about to be retried. Otherwise the expiry could reach the log
+        // first, although the holder renewed in time.
         let mut propose = propose;
         let rest;
         let is_from_learner = matches!(from, NodeId::Learner(_));
@@ -108,7 +112,8 @@ impl Intake {
         self.renewals.on_resend_round();
     }
 
-    /// Refuses all proposals of which no command has a slot.
+    /// Refuses all queued proposals, except those that already have a slot for some of their
+    /// commands.
     pub(crate) fn refuse_all(&mut self, pipeline: &mut Pipeline, reason: ProposeRefusal, effects: &mut Out) {
         self.renewals = DelayedRenewals::default();
         self.write_stall.on_interrupted();

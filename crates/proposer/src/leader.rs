@@ -1,14 +1,21 @@
 //! The leader of one ballot, from the end of Phase 1 until the proposer steps down.
 //!
-//! [`Leader`] connects components that each own their state, and sends their messages. The Paxos
+//! [`Leader`] passes events to its components, and sends the messages that they ask for. The Paxos
 //! rules are in `leader/phase2.rs`.
-//!
-//! New slots go to one quorum of acceptors immediately. The other acceptors are *spares*, which get
-//! the slots later in batches. Likewise, *late learners*, for which no client is waiting, get the
-//! chosen values in batches.
 //!
 //! A put passes through [`Leader::send_ready`], which proposes a batch, [`Leader::on_accepted`],
 //! which counts the votes, and `send_ready` again, which streams the chosen value to the learners.
+//!
+//! Terms in this file:
+//!
+//! - New slots go to one quorum of acceptors immediately. The other acceptors are *spares*, which
+//!   get the slots later in batches.
+//! - *Late learners* are learners for which no client is waiting. They get the chosen values later
+//!   in batches.
+//! - A *transfer* is a large message that is still arriving over a slow link.
+//! - An acceptor is *active* if it has replied recently.
+//!
+//! Ids such as S12 name the rules in `deploy/docs/specification.md`.
 
 mod chosen_stream;
 pub(crate) mod healing;
@@ -45,14 +52,16 @@ use pipeline::Pipeline;
 use quorum_check::{QuorumCheck, StepDownReason};
 use thrifty::{Deferred, Thrifty};
 
-/// The reply to a subscription includes values only if they are smaller than this many bytes in
-/// total. The learner may already be receiving them, from the stream or by catching up.
+/// The reply to a learner's subscription includes chosen values only if their total size is below
+/// this limit. The learner may already be receiving those values in other messages, so large values
+/// would waste bandwidth.
 const MAX_REPEATED_BYTES: u64 = 16 << 10;
 
 /// The leader of a ballot that has completed Phase 1.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leader {
-    /// The ballot. This is a copy for reading: Phase 2 keeps the ballot that it was created with.
+    /// The ballot. This field is only a copy, so changing it doesn't change the ballot of the
+    /// Accepts.
     pub ballot: Ballot,
     /// Phase 2: the queue of commands, the slots in flight, and the chosen prefix.
     pub pipeline: Pipeline,
@@ -61,7 +70,7 @@ pub struct Leader {
     /// The acceptors that get new slots immediately, and the slots that are deferred for the
     /// spares.
     thrifty: Thrifty,
-    /// One record for each acceptor.
+    /// What each acceptor has reported in this ballot.
     progress: ProgressTracker,
     /// The slots up to which the learners have been sent the chosen values.
     stream: ChosenStream,
@@ -72,7 +81,8 @@ pub struct Leader {
     quorum_check: QuorumCheck,
     /// The chosen prefix that has been sent to every acceptor, the spares included.
     announced: Slot,
-    /// Whether [`Timer::Thrifty`] is set.
+    /// Whether [`Timer::Thrifty`] is set. That timer flushes the messages that were deferred for
+    /// the spares and the late learners.
     is_flush_timer_set: bool,
 }
 
@@ -102,7 +112,8 @@ impl Leader {
         info!(ballot = %self.ballot, chosen = %self.pipeline.chosen(), "leads");
     }
 
-    /// Resumes after a suspension, which cancelled the leader's timers.
+    /// Resumes leading in the same ballot, after this leader had stepped down for lack of a quorum.
+    /// Stepping down cancelled its timers.
     pub(crate) fn resume(&mut self, tuning: &Tuning, effects: &mut Out) {
         info!(ballot = %self.ballot, "its quorum answers again: resumes");
         self.progress.restart_periods();
@@ -111,14 +122,15 @@ impl Leader {
         self.set_flush_timer(tuning, effects);
     }
 
-    /// The rosters in which votes count.
+    /// The rosters whose quorums must vote for a slot: the current roster, and in the middle of a
+    /// reconfiguration also the next roster.
     #[inline]
     pub(crate) fn rosters(&self) -> &Rosters {
         self.reconfig.rosters()
     }
 
-    /// Panics if a component is inconsistent. This runs with each heartbeat, so its cost doesn't
-    /// grow with the load.
+    /// Panics if a component is inconsistent. This runs once per heartbeat rather than per write,
+    /// so its cost doesn't grow with the load.
     pub(crate) fn assert_invariants(&self) {
         let chosen = self.pipeline.chosen();
         self.pipeline.assert_invariants();
@@ -131,7 +143,8 @@ impl Leader {
 
     // Phase 2.
 
-    /// Whether a Phase-2 quorum may have space for new votes.
+    /// Whether a Phase-2 quorum of acceptors has disk space for new votes, as far as the leader
+    /// knows.
     pub fn has_free_space(&self) -> bool {
         self.progress.quorum_free_bytes() > 0
     }
@@ -155,6 +168,7 @@ impl Leader {
             others.iter().for_each(|acceptor| self.send_accept(*acceptor, entries.clone(), effects));
             self.send_accept(*last, entries, effects);
         }
+
         if !self.thrifty.has_deferred() {
             self.announced = chosen;
         } else if self.thrifty.is_full(tuning) {
@@ -178,6 +192,7 @@ impl Leader {
                 return debug!(%from, "ignored votes from a disk that was rolled back (S12)");
             }
         }
+
         self.healing.record_held(from, accepted.held);
         self.healing.record_votes(from, accepted.held, &accepted.slots);
         self.pipeline.count_votes(voter, accepted, rosters);
@@ -186,11 +201,13 @@ impl Leader {
         {
             self.thrifty.record_vote(from, range.last);
         }
+
         self.truncation.record_acceptor_floor(accepted.floor, self.pipeline.chosen());
         self.evict_retained(tuning);
     }
 
-    /// Evicts the chosen values that neither healing nor the late learners need.
+    /// Removes chosen values from memory once neither lagging acceptors nor the late learners need
+    /// them.
     fn evict_retained(&mut self, tuning: &Tuning) {
         let held_by_all = self.rosters().all().map(|roster| self.progress.held_by_all(roster)).min();
         // No acceptor needs slots below the floor, even if it doesn't know the floor yet.
@@ -199,7 +216,8 @@ impl Leader {
         self.pipeline.evict(unneeded, self.progress.held_by_any_active(), tuning);
     }
 
-    /// Records the position of an acceptor's disk. Returns all positions if this one has advanced.
+    /// Records the position of an acceptor's disk. If that position has advanced, returns the
+    /// positions of all disks.
     pub fn record_position(&mut self, disk: DiskPosition) -> Option<&DiskPositions> {
         self.progress.record_position(disk)
     }
@@ -214,11 +232,11 @@ impl Leader {
         self.progress.on_late_promise(positions);
     }
 
-    /// Retransmits the Accepts that are unanswered, and the rosters that acceptors haven't
-    /// recorded.
+    /// Retransmits the unanswered Accepts. Also resends the rosters to the acceptors that haven't
+    /// recorded them.
     pub fn resend(&mut self, effects: &mut Out) {
         for (acceptor, entries) in self.pipeline.resend(self.reconfig.rosters()) {
-            // The first copy may still be in transit.
+            // Don't retransmit during a transfer, because the first copy may still be in transit.
             if self.healing.has_transfer(acceptor) {
                 continue;
             }
@@ -228,8 +246,8 @@ impl Leader {
         self.broadcast_rosters(effects);
     }
 
-    /// Handles the opening or closing of an acceptor's connection. After a close, messages may be
-    /// lost, so a spare replaces that acceptor.
+    /// Handles the opening or closing of the connection to an acceptor. If the connection has
+    /// closed, messages to that acceptor may be lost, so a spare takes its place in the quorum.
     pub fn on_link(&mut self, acceptor: AcceptorId, up: bool, effects: &mut Out) {
         self.thrifty.on_link(acceptor, up);
         if !up {
@@ -242,7 +260,7 @@ impl Leader {
         }
     }
 
-    /// A transfer to or from an acceptor has made progress, or has ended.
+    /// Records that a transfer to or from an acceptor has made progress, or has ended.
     pub(crate) fn on_transfer(&mut self, acceptor: AcceptorId, is_under_way: bool) {
         self.healing.on_transfer(acceptor, is_under_way);
         if is_under_way {
@@ -260,7 +278,7 @@ impl Leader {
     }
 
     /// Sends the slots that were deferred for the spares and the late learners. This runs
-    /// `thrifty_ms` after the first was deferred.
+    /// `thrifty_ms` after the first of those slots was deferred.
     pub fn on_flush_timer(&mut self, subscribers: &Subscribers, tuning: &Tuning, effects: &mut Out) {
         self.is_flush_timer_set = false;
         self.thrifty.next_round(tuning);
@@ -316,8 +334,9 @@ impl Leader {
             first,
             values: self.pipeline.retained_run(first, max_bytes),
             withheld_bytes: 0,
-            // Learners write a checkpoint before the acceptors run out of space. If there is no
-            // space left, they also stop pinning slots.
+            // Learners use the free space to write a checkpoint, which allows log truncation,
+            // before the acceptors' disks are full. At zero, they also stop asking the acceptors to
+            // keep slots for snapshots in transit.
             room_bytes: self.progress.quorum_free_bytes(),
         };
         if self.needs_checkpoints() {
@@ -333,7 +352,8 @@ impl Leader {
         self.reconfig.needs_checkpoints() || self.full_acceptors().any(holds_slots)
     }
 
-    /// The reply to a learner that has subscribed from slot `next` on, and has synced `synced`.
+    /// The reply to a learner's subscription. The learner wants the slots from `next` on, and its
+    /// last checkpoint is at `synced`.
     pub(crate) fn subscription_reply(
         &self,
         learner: LearnerId,
@@ -347,6 +367,7 @@ impl Leader {
         if bytes >= MAX_REPEATED_BYTES || subscribers.has_transfer(learner) {
             chosen.values.clear();
         }
+
         chosen.withheld_bytes = subscribers.withheld_bytes(learner);
         let (rosters, progress) = (self.rosters(), &self.progress);
         let input = TruncationInput { rosters, progress, subscribers, tuning, chosen: chosen.prefix };
@@ -365,6 +386,7 @@ impl Leader {
             self.send_deferred(effects);
         }
         self.stream_late(subscribers, effects);
+
         self.announced = self.pipeline.chosen();
         if let Some((acceptor, held)) = self.progress.take_acceptor_ahead(self.pipeline.last_opened()) {
             error!(
@@ -373,9 +395,11 @@ impl Leader {
                  missing; stop all processes, and see `synod admin recover`"
             );
         }
+
         let positions = self.progress.positions();
         for acceptor in self.reconfig.acceptors() {
-            // An acceptor whose disk was rolled back must find out before it votes.
+            // Send the disk positions first, so that an acceptor whose disk was rolled back finds
+            // out before it votes.
             if !positions.is_empty() {
                 let positions = positions.clone();
                 effects.send(acceptor, ToAcceptor::Reached { ballot: self.ballot, positions });
@@ -383,6 +407,7 @@ impl Leader {
             self.send_accept(acceptor, Vec::new(), effects);
         }
         self.send_roll_call(effects);
+
         for learner in subscribers.all() {
             let withheld_bytes = subscribers.withheld_bytes(learner);
             let chosen = self.chosen_from(self.pipeline.chosen().next(), 0);
@@ -390,9 +415,11 @@ impl Leader {
         }
     }
 
-    /// Handles [`Timer::Check`], which may end a period of the quorum check. `has_learner` is true
-    /// if a member learner is subscribed. A caller that has another way to end a leadership without
-    /// learners always passes true.
+    /// Handles [`Timer::Check`]. If a period of the quorum check has ended, checks that a quorum of
+    /// acceptors has replied during that period.
+    ///
+    /// `has_learner` says whether a member learner is subscribed. The check also fails if it is
+    /// false for several periods in a row. Always pass true to turn that part off.
     ///
     /// # Errors
     /// If the leader should step down.
@@ -408,12 +435,14 @@ impl Leader {
 
         let rosters = self.reconfig.rosters();
         let mut voters = self.progress.end_period(tuning.times);
-        // An acceptor's first reply may wait behind its promise.
+        // An acceptor that hasn't replied yet counts as alive during a transfer. Its first reply
+        // may be queued behind a large promise that is still arriving.
         for (&acceptor, &disk) in rosters.all().flat_map(|roster| &roster.disks) {
             if self.healing.has_transfer(acceptor) && !self.progress.has_replied(acceptor) {
                 voters.push((acceptor, disk));
             }
         }
+
         self.quorum_check.check(rosters.is_phase2(&voters), has_learner)?;
         self.quorum_check.start_period(&self.progress, tuning.times, effects);
         self.progress.refresh_free_space(rosters);
@@ -422,9 +451,11 @@ impl Leader {
 
     // Healing.
 
-    /// Runs one tick of healing. Returns true if Phase 1 must run again, because no active acceptor
-    /// can supply a needed value, or because an acceptor has discarded slots that this ballot
-    /// hasn't seen chosen.
+    /// Runs one tick of healing. Returns true if Phase 1 must run again, which has two possible
+    /// causes:
+    ///
+    /// - Healing needs a chosen value that no active acceptor can supply.
+    /// - An acceptor has truncated slots that this leader doesn't know to be chosen.
     pub fn heal(&mut self, tuning: &Tuning, effects: &mut Out) -> bool {
         let active: Vec<AcceptorId> = self
             .reconfig
@@ -434,6 +465,7 @@ impl Leader {
             .collect();
         let full: Vec<AcceptorId> = self.full_acceptors().collect();
         let stalled_ticks = self.truncation.tick_stalled(self.pipeline.chosen());
+
         let pipeline = &self.pipeline;
         let input = HealingInput {
             retained: &|slot| pipeline.retained(slot).cloned(),
@@ -443,6 +475,7 @@ impl Leader {
             bytes: tuning.heal_bytes,
             patience_ticks: tuning.times.resend_ms.div_ceil(tuning.times.heal_ms),
         };
+
         for action in self.healing.tick(&active, input) {
             match action {
                 HealingAction::Send(acceptor, run) => {
@@ -455,12 +488,16 @@ impl Leader {
                 }
             }
         }
+
         let ticks = stalled_ticks.max(self.healing.missing_ticks());
         ticks * tuning.times.heal_ms > tuning.times.election_timeout_ms || self.corrupt_holders().is_some()
     }
 
-    /// The acceptors that hold a needed slot but can't read it, if the others are a Phase-1 quorum.
-    /// That quorum intersects the one that chose the value, so its promises contain the value (S4).
+    /// The acceptors that hold a slot which healing needs, if none of them can read it, and a Phase
+    /// 1 without them is possible.
+    ///
+    /// Such a Phase 1 recovers the value: its quorum overlaps the quorum that chose the value, so
+    /// one of the promises contains it (rule S4).
     fn corrupt_holders(&self) -> Option<&BTreeSet<AcceptorId>> {
         let holders = self.healing.failed_holders();
         if holders.is_empty() {
@@ -486,7 +523,7 @@ impl Leader {
         Rerun { floor, excluded }
     }
 
-    /// Whether the ticks of healing and reconfiguration have nothing to do.
+    /// Whether healing and reconfiguration have no work to do.
     pub(crate) fn is_at_rest(&self) -> bool {
         let chosen = self.pipeline.chosen();
         let is_healed = |(acceptor, held)| held >= chosen || !self.progress.is_present(acceptor);
@@ -509,8 +546,8 @@ impl Leader {
         self.truncation.highest_acceptor_floor()
     }
 
-    /// Asks the learners to checkpoint the slots up to `last`, or up to the last slot that they
-    /// were sent if that is lower.
+    /// Asks the learners to checkpoint the slots up to `last`, so that those slots can be truncated
+    /// soon. The request is limited to the slots that have been streamed to the learners.
     pub(crate) fn hurry_truncation(&mut self, last: Slot) {
         self.truncation.hurry(last.min(self.stream.sent_at_once()));
     }
@@ -525,8 +562,8 @@ impl Leader {
 
     // Reconfiguration.
 
-    /// The next or the previous roster, whose members the leader must reach in addition to the
-    /// current members.
+    /// During a reconfiguration, the next or the previous roster. The leader needs connections to
+    /// its members as well as to the current members.
     #[inline]
     pub(crate) fn extra_roster(&self) -> Option<&Arc<Roster>> {
         self.reconfig.extra_roster()
@@ -575,6 +612,7 @@ impl Leader {
         if self.reconfig.next_roster().is_none() {
             return self.clean_up_reconfig(tuning, effects);
         }
+
         let (reconfig, input) = self.reconfig_with_input(reports);
         let Some(transition) = reconfig.advance(input) else { return };
         self.on_transition(transition, tuning, effects);
@@ -613,7 +651,8 @@ impl Leader {
     #[cold]
     fn on_transition(&mut self, transition: Transition, tuning: &Tuning, effects: &mut Out) {
         self.reconfig.assert_invariants();
-        // When votes count in one roster again, slots in flight may have their quorum already.
+        // After `InForce` and `Reverted`, a slot needs a quorum of only one roster again. Slots in
+        // flight may have that quorum already, so those two cases advance the chosen prefix.
         match transition {
             Transition::Started | Transition::Finished => self.reset_thrifty(tuning, effects),
             Transition::EnteredJoint => {
@@ -636,7 +675,9 @@ impl Leader {
         }
     }
 
-    /// Sends the probe of a roll call, if one is in progress. Each heartbeat repeats the probe.
+    /// Sends the probe of a roll call, if one is in progress. A *roll call* checks that quorums of
+    /// both rosters are reachable before acceptors vote for the next roster. Each heartbeat repeats
+    /// the probe.
     fn send_roll_call(&mut self, effects: &mut Out) {
         let Some(probe) = self.reconfig.roll_call().map(|call| call.probe()) else { return };
         let known = self.rosters().version();
@@ -645,8 +686,9 @@ impl Leader {
         }
     }
 
-    /// Returns whether this reply to a probe counts in a roll call. An acceptor that has promised a
-    /// higher ballot wouldn't vote.
+    /// Records an acceptor's reply to a roll call, and returns whether the reply counts. It doesn't
+    /// count if the acceptor has promised a higher ballot, because that acceptor would refuse to
+    /// vote.
     pub(crate) fn record_presence(&mut self, voter: Voter, probe: u64, promised: Ballot) -> bool {
         promised <= self.ballot
             && self.reconfig.roll_call().is_some_and(|call| call.record_reply(voter, probe))
@@ -658,8 +700,9 @@ impl Leader {
         self.thrifty = Thrifty::new(self.rosters(), self.reconfig.acceptors(), tuning);
     }
 
-    /// Sends the rosters to each acceptor that hasn't recorded them. A removed acceptor gets them
-    /// only after a quorum of the new roster has recorded them (M10).
+    /// Sends the rosters to each acceptor that hasn't recorded them. A removed acceptor stops when
+    /// it receives them, so it gets them only after a quorum of the new roster has recorded them
+    /// (rule M10).
     fn broadcast_rosters(&self, effects: &mut Out) {
         for acceptor in self.reconfig.recipients(&self.progress) {
             self.send_rosters(acceptor, effects);
@@ -669,7 +712,8 @@ impl Leader {
     fn send_rosters(&self, acceptor: AcceptorId, effects: &mut Out) {
         if let Some(rosters) = self.reconfig.rosters_for(acceptor, &self.progress) {
             effects.send(acceptor, ToAcceptor::Rosters(Box::new(rosters)));
-            // The reply to this empty Accept shows what the acceptor has recorded.
+            // Follow up with an empty Accept, because its reply tells the leader which rosters the
+            // acceptor has recorded.
             self.send_accept(acceptor, Vec::new(), effects);
         }
     }
@@ -708,8 +752,9 @@ impl Leader {
         self.rosters().now.quorums.acceptors().filter(|id| self.progress.is_active(*id)).count()
     }
 
-    /// Whether the active acceptors that have no transfer in progress are too few for a quorum,
-    /// while some active acceptor has one.
+    /// Whether the leader has to wait for a transfer to get a quorum of votes. This is the case if
+    /// some active acceptor has a transfer in progress, and the active acceptors without one are
+    /// too few for a quorum.
     pub(crate) fn awaits_transfer(&self) -> bool {
         let quorums = &self.rosters().now.quorums;
         let is_prompt = |id: &AcceptorId| self.progress.is_active(*id) && !self.healing.has_transfer(*id);
@@ -726,8 +771,9 @@ impl Leader {
         })
     }
 
-    /// The acceptors that are caught up and have free space, and the subscribed learners that have
-    /// synced all that acceptors may have dropped.
+    /// The acceptors and learners that are in working order. An acceptor must be caught up, and
+    /// have free space. A learner must be subscribed, and must have synced every slot below the
+    /// floor.
     pub(crate) fn usable_members(&self, reports: &LearnerReports, subscribers: &Subscribers) -> Vec<NodeId> {
         let writable = self.caught_up_acceptors().filter(|id| self.full_acceptors().all(|full| full != *id));
         let can_replay =

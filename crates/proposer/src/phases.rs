@@ -24,8 +24,9 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
-    /// Handles `Settle`: a read is waiting for `slot`, on which some acceptor voted under an
-    /// earlier leader. A leader fills the log with no-ops up to that slot.
+    /// Handles a `Settle` request: a read is waiting for `slot` to be chosen, because some acceptor
+    /// voted on that slot under an earlier leader. If this proposer leads, it fills the log with
+    /// no-ops up to that slot.
     pub(crate) fn on_settle(&mut self, slot: Slot, config: &Config) {
         if let Phase::Leading(leader) = self {
             leader.pipeline.settle(slot, &config.tuning);
@@ -68,7 +69,8 @@ impl Phase {
         }
     }
 
-    /// An additional roster, next or previous, to whose members this phase needs connections.
+    /// During a reconfiguration, the next or the previous roster. This proposer needs connections
+    /// to its members as well as to the current members.
     #[inline]
     pub(crate) fn extra_roster<'a>(
         &'a self,
@@ -77,9 +79,9 @@ impl Phase {
     ) -> Option<&'a Arc<Roster>> {
         match self {
             Phase::Leading(leader) => leader.extra_roster(),
-            // Keep the connections to a next roster open, because the next campaign's promises will
-            // report that roster again. Connecting to a distant member may take longer than Phase 1
-            // waits for its promise.
+            // If an earlier campaign found a next roster, stay connected to its members, because
+            // the next campaign will need their promises too. Connecting to a distant member only
+            // then could take longer than the timeout of Phase 1.
             Phase::PreVote(_) | Phase::Preparing(_) => {
                 election.unfinished_roster(&known.now).or(known.heir.as_ref().map(|(_, next)| next))
             }

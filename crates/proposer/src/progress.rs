@@ -2,14 +2,17 @@
 //! like the `tracker` package of etcd-io/raft. The quorum check, reconfiguration, log truncation
 //! and backpressure all read these records.
 //!
-//! Upholds M1 (a record belongs to one disk, and counts only in a roster that names this disk) and
-//! S12 (replies from a disk that was rolled back are ignored).
+//! A record belongs to one disk, and counts only in a roster that names this disk (rule M1 of the
+//! specification). Replies from a disk that was rolled back to an older copy are ignored (rule
+//! S12).
 //!
-//! A slot needs the votes of a Phase-2 quorum, so the leader tracks the free space of a quorum, and
-//! treats an acceptor with a full disk like an acceptor that is down. The leader sends this amount
-//! to the learners, so that they write checkpoints in time. The checkpoints let the floor rise, and
-//! acceptors then drop the slots below the floor (S11). If the space runs out anyway, clients get
-//! the reply `Busy` (I14: queues stay bounded).
+//! The quorum check divides time into *periods* of about an election timeout. An acceptor is
+//! *active* if it has replied in the current period or the previous one.
+//!
+//! The tracker also computes how much free disk space a Phase-2 quorum has, because each slot needs
+//! the votes of such a quorum. The leader sends this amount to the learners, so that they write
+//! checkpoints in time. Checkpoints allow log truncation, which frees space. If the space runs out
+//! anyway, clients get the reply `Busy`.
 
 use std::collections::BTreeMap;
 
@@ -24,13 +27,13 @@ use synod_protocol::{AcceptorId, DiskId, Roster, Rosters, Slot, Voter};
 struct Progress {
     /// The disk with which the acceptor replies.
     disk: DiskId,
-    /// The highest position reported for this disk.
+    /// The highest disk position that the acceptor has reported for this disk.
     position: u64,
     /// The highest held prefix reported for this disk.
     held: Slot,
-    /// The version of the newest rosters that this disk has recorded. It is `None` from a
-    /// disconnect until the next reply, because a removed acceptor stops, and the leader must not
-    /// wait for it.
+    /// The version of the newest rosters that this disk has recorded. It is `None` while the
+    /// acceptor is disconnected, and until its next reply. That keeps the leader from waiting for a
+    /// removed acceptor, which has stopped and will never confirm the new roster.
     roster_version: Option<RosterVersion>,
     /// The disk's free space for votes, in bytes, according to the latest reply. 0 if the disk is
     /// full.
@@ -39,8 +42,8 @@ struct Progress {
     replied_this_period: bool,
     /// Whether the acceptor replied in the previous period.
     replied_last_period: bool,
-    /// The remaining periods in which the acceptor counts as present although it is silent, because
-    /// a slow sync or a long round trip may explain the silence.
+    /// For how many more periods `is_present` is true although the acceptor is silent. A slow sync
+    /// or a long round trip may explain the silence.
     grace_periods: u64,
 }
 
@@ -57,7 +60,7 @@ pub(crate) enum Update {
     Recorded,
     /// The acceptor replies with another disk than before. The old disk's progress was discarded.
     DiskReplaced,
-    /// The disk was rolled back and has forgotten votes. Nothing was recorded (S12).
+    /// The disk was rolled back and has forgotten votes, so the reply was ignored.
     RolledBack,
 }
 
@@ -69,11 +72,11 @@ pub(crate) struct ProgressTracker {
     /// time to reply. A period that follows a period without any reply also counts as a first
     /// period.
     is_first_period: bool,
-    /// Bytes of votes for which a whole Phase-2 quorum has space, as of the last reply or check.
+    /// The free disk space of a Phase-2 quorum, in bytes, as of the last reply or quorum check.
     quorum_free_bytes: u64,
     /// The disks' positions when Phase 1 ended. A disk that reports a lower position was rolled
-    /// back (S12). Positions that are reported later can't prove a rollback, because replies may
-    /// overtake each other.
+    /// back. Replies aren't compared with `latest_positions`, because they may arrive out of order,
+    /// and an intact disk would then seem rolled back.
     phase1_positions: DiskPositions,
     /// The disks' highest positions, which heartbeats pass on to the acceptors.
     latest_positions: DiskPositions,
@@ -117,7 +120,7 @@ impl ProgressTracker {
         *progress = Progress { replied_last_period: old.replied_last_period, ..reported };
         let is_same_disk = old.disk == reported.disk;
         if is_same_disk {
-            // This reply may have been overtaken by a later one.
+            // Keep the higher values, because replies may arrive out of order.
             progress.held = old.held.max(reported.held);
             progress.position = old.position.max(reported.position);
             progress.roster_version = old.roster_version.max(reported.roster_version);
@@ -178,16 +181,18 @@ impl ProgressTracker {
     }
 
     /// Records the disk positions in a promise of this ballot that arrived after Phase 1 had ended.
-    /// Those positions predate this ballot, so they prove a rollback just as the positions in the
-    /// other promises do.
+    /// The disks reached those positions before this ballot began. So they can be used to detect
+    /// rollbacks, like the positions in the promises that arrived in time.
     pub(crate) fn on_late_promise(&mut self, positions: &DiskPositions) {
         self.phase1_positions.merge(positions);
         self.latest_positions.merge(positions);
     }
 
-    /// Returns an acceptor whose held prefix is above `last_opened`, together with that prefix, at
-    /// most once per ballot. Such an acceptor indicates lost writes: Phase 1 finds every chosen
-    /// slot, unless the disks of its quorum were rolled back (S12).
+    /// Looks for an acceptor whose held prefix is above `last_opened`, the highest slot that this
+    /// leader knows of. Returns the acceptor and its prefix, at most once per ballot.
+    ///
+    /// Such an acceptor shows that writes were lost. Phase 1 finds every chosen slot, unless the
+    /// disks of its quorum were rolled back.
     pub(crate) fn take_acceptor_ahead(&mut self, last_opened: Slot) -> Option<(AcceptorId, Slot)> {
         let ahead = self.held_prefixes().find(|(_, held)| *held > last_opened)?;
         (!std::mem::replace(&mut self.has_reported_ahead, true)).then_some(ahead)
@@ -247,8 +252,9 @@ impl ProgressTracker {
 
     // Liveness.
 
-    /// Counts the progress of a transfer as a reply from the acceptor, because heartbeats are
-    /// queued behind the transfer.
+    /// Counts the progress of a *transfer* (a large message that is still arriving) as a reply from
+    /// the acceptor. Heartbeats are queued behind the transfer, so the acceptor would otherwise
+    /// seem silent.
     pub(crate) fn on_transfer(&mut self, acceptor: AcceptorId) {
         if let Some(progress) = self.acceptors.get_mut(&acceptor) {
             progress.replied_this_period = true;
@@ -265,9 +271,9 @@ impl ProgressTracker {
         self.acceptors.get(&acceptor).is_some_and(Progress::is_active)
     }
 
-    /// Whether the acceptor is active, or has been silent no longer than is normal for the slowest
-    /// acceptor. The length of a period depends on the speed of a quorum, so an acceptor with a
-    /// slow disk misses most periods.
+    /// Whether the acceptor is active, or may only be slow. The length of a period is based on the
+    /// fastest quorum, so an acceptor with a slow disk often isn't active. It counts as present
+    /// until it has been silent for about an election timeout.
     pub(crate) fn is_present(&self, acceptor: AcceptorId) -> bool {
         self.acceptors.get(&acceptor).is_some_and(|it| it.is_active() || it.grace_periods > 0)
     }
@@ -288,7 +294,9 @@ impl ProgressTracker {
 
     /// Ends a period of the quorum check. Returns the disks that replied in it.
     pub(crate) fn end_period(&mut self, times: Timeouts) -> Vec<Voter> {
-        // The election timeout allows for the slowest acceptor, and a period only for a quorum.
+        // The election timeout is long enough for the slowest acceptor, but a period only for the
+        // fastest quorum. So a silent acceptor stays present for as many more periods as fit into
+        // an election timeout.
         let grace_periods = (times.election_timeout_ms / times.step_down_ms.max(1)).saturating_sub(1);
 
         let mut voters = Vec::new();
@@ -310,7 +318,8 @@ impl ProgressTracker {
 
     // Free space.
 
-    /// Recomputes the free space of a Phase-2 quorum, which a slot needs in each roster (M4).
+    /// Recomputes the free space of a Phase-2 quorum. During a reconfiguration, a slot needs a
+    /// quorum of both rosters, so the smaller amount counts.
     pub(crate) fn refresh_free_space(&mut self, rosters: &Rosters) {
         self.quorum_free_bytes = self.free_bytes_in(&rosters.now);
         if let Some((_, next)) = &rosters.heir {
@@ -319,7 +328,7 @@ impl ProgressTracker {
     }
 
     /// The free space of a Phase-2 quorum of `roster`. An acceptor counts as full if it replies
-    /// with a disk that the roster doesn't name (M1). After the first period, an inactive acceptor
+    /// with a disk that the roster doesn't name. After the first period, an inactive acceptor
     /// counts as full too.
     fn free_bytes_in(&self, roster: &Roster) -> u64 {
         let free_bytes = roster.disks.iter().map(|(acceptor, disk)| match self.acceptors.get(acceptor) {
@@ -350,7 +359,7 @@ impl ProgressTracker {
 /// The highest value that at least `quorum` of these `count` values reach. For example, with a
 /// quorum of 2, the result for 3, 9 and 5 is 5.
 fn quorum_value<T: Copy + Default + Ord>(values: impl Iterator<Item = T>, count: usize, quorum: usize) -> T {
-    // This runs for every reply, so clusters of usual sizes sort on the stack.
+    // This runs for every reply, so avoid an allocation unless there are more than 7 values.
     let (mut stack, mut heap) = ([T::default(); 7], Vec::new());
     let sorted = stack.get_mut(..count).unwrap_or_else(|| {
         heap.resize(count, T::default());

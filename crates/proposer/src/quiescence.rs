@@ -1,10 +1,11 @@
-//! The proposer's part of [quiescence](synod_protocol::transport#quiescence), which reduces routine
-//! messages while nothing changes.
+//! The proposer's part of [quiescence](synod_protocol::transport#quiescence): a mode in which two
+//! connected processes report changes at once, and repeat their routine messages only rarely. It
+//! affects two kinds of messages:
 //!
-//! While all acceptors report that another leader is alive, a proposer probes them rarely, because
-//! they report changes without being asked. Likewise, a learner that has the whole log repeats its
-//! subscription rarely. So the leader stores that learner's latest subscription, and answers it
-//! again when there is something new to report.
+//! - While all acceptors report that another leader is alive, a proposer sends its pre-vote probes
+//!   rarely. The acceptors notify it if that leader falls silent.
+//! - A learner that has the whole log repeats its subscription rarely. So the leader stores that
+//!   learner's latest subscription, and answers it again when there is something new to report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,8 +29,9 @@ const PROBE_INTERVALS: u64 = 10;
 enum Probing {
     #[default]
     Often,
-    /// An acceptor has reported the leader as delayed since the last probe. Link probes count these
-    /// reports at each tick, so the next probe must follow at the normal interval.
+    /// Since the last probe, an acceptor has reported that the leader's messages are arriving
+    /// slowly. The next probe must follow at the normal interval, because acceptors send these
+    /// reports only with their replies, and `link_probe.rs` needs them regularly.
     Delayed,
     Seldom,
 }
@@ -55,8 +57,12 @@ impl Quiescence {
         }
     }
 
-    /// Whether probes may be rare: all acceptors allow quiescence and report the same other leader,
-    /// no reconfiguration is pending, and a quorum has fast disks.
+    /// Whether the cluster is *calm*, so that probes may be rare. All of these must be true:
+    ///
+    /// - The connections to all acceptors allow quiescence.
+    /// - All acceptors report the same live leader, which is another proposer.
+    /// - No reconfiguration is pending.
+    /// - A quorum of acceptors has fast disks.
     fn is_calm(&self, pre_vote: &PreVote, rosters: &Rosters, config: &Config) -> bool {
         !self.allowed.is_empty()
             && rosters.heir.is_none()
@@ -110,7 +116,8 @@ impl Quiescence {
     }
 
     /// Sends newer rosters and checkpoint requests to the quiescent learners that have the whole
-    /// log. Heartbeats don't carry this information, and those learners rarely subscribe.
+    /// log. A learner normally gets these in the reply to its subscription, but quiescent learners
+    /// subscribe only rarely.
     pub(crate) fn send_news(
         &self,
         leader: &Leader,

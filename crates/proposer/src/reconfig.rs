@@ -1,39 +1,40 @@
 //! The leader's side of a reconfiguration (membership change): how the next roster replaces the
-//! current roster. The ids M2 to M10 name the reconfiguration rules in `tests/README.md` that each
-//! step implements.
+//! current roster. The ids M2 to M10 name the rules in `deploy/docs/specification.md`.
 //!
 //! 1. [`Step::CatchUp`] (M3). The leader heals the next roster's acceptors like any other
-//!    acceptors. Their votes don't count in the next roster yet.
-//! 2. [`Step::Joint`] (M4). When those acceptors have caught up, the leader records the last slot
-//!    that it has opened, the *barrier*. From then on, a slot is chosen once a quorum of each
-//!    roster has voted.
+//!    acceptors. A slot still needs only a quorum of the current roster.
+//! 2. [`Step::Joint`] (M4). When those acceptors have caught up, the leader notes the last slot
+//!    that it has proposed, which is called the *barrier*. From then on, a slot needs a quorum of
+//!    each roster. This step ends when three conditions are met:
+//!    - A Phase-2 quorum of the next roster holds every slot up to the barrier.
+//!    - If the learners change, enough of the next roster's learners have synced up to the barrier
+//!      (M9).
+//!    - A quorum of each roster has answered a [`RollCall`], which shows that it is reachable.
 //! 3. [`Step::Vote`] (M2). The leader asks the acceptors of the current roster to vote for the next
-//!    roster. That roster takes effect once a Phase-2 quorum of them has voted in this ballot. The
-//!    step begins when a Phase-2 quorum of the next roster holds every slot up to the barrier. If
-//!    the learners change, enough of the next roster's learners must also have synced up to the
-//!    barrier (M9). Finally, a quorum of each roster must answer a [`RollCall`].
-//! 4. [`Step::Announce`] (M10). The leader sends the new roster to its members at once. This
-//!    includes the learners, because if this leader fails, other processes find the new acceptors
-//!    through the learners. A removed acceptor stops when it receives the new roster, so it is sent
-//!    that roster only after a Phase-2 quorum of the new roster has recorded it. Until then, a new
-//!    leader may know only the old roster, and need the removed acceptors' promises.
+//!    roster. That roster takes effect once a Phase-2 quorum of them has voted in this ballot.
+//! 4. [`Step::Announce`] (M10). The leader sends the new roster to its members at once. That
+//!    includes the learners, through which other processes find the new acceptors if this leader
+//!    fails. A removed acceptor stops when it receives the new roster. So it is sent that roster
+//!    only after a Phase-2 quorum of the new roster has recorded it. Until then, a new leader may
+//!    know only the old roster, and need the removed acceptors' promises.
 //!
 //! Before step 3 the leader can abort, because no acceptor has recorded anything. Once step 3 has
-//! begun, the change is irrevocable: a new leader finds the next roster in its Phase 1, and resumes
-//! at step 2 with a barrier that covers every slot that it found (M6). Clients are served
-//! throughout, and the leader keeps its ballot.
+//! begun, the change is irrevocable. A new leader whose Phase 1 finds a vote for the next roster
+//! must finish the change (M6). It resumes at step 2, and its barrier is the last slot that Phase 1
+//! found. Clients are served throughout a reconfiguration, and no new ballot is needed.
 //!
 //! Step 2 counts quorums like Raft's joint consensus (Ongaro and Ousterhout, 2014), but there are
 //! three differences:
 //!
-//! - Rosters aren't log entries. Acceptors vote for the next roster in a register that is separate
-//!   from the log, but is covered by the same promise.
-//! - The joint step exists only in the leader's memory, so one round of votes suffices where Raft
-//!   commits two entries.
+//! - Rosters aren't log entries. An acceptor stores its vote for the next roster outside the log,
+//!   but its promise applies to that vote too.
+//! - The joint step exists only in the leader's memory. So one round of votes is enough, whereas
+//!   Raft commits two entries.
 //! - A Paxos log may have gaps, so a vote in one slot doesn't imply that the acceptor has the
 //!   earlier slots. The barrier ensures that the next roster holds them.
 //!
-//! This file is a pure state machine. The leader sends the messages that each transition requires.
+//! This file is a state machine without I/O. The leader sends the messages that each transition
+//! requires.
 
 mod roll_call;
 
@@ -49,8 +50,8 @@ use crate::progress::ProgressTracker;
 use crate::truncation::reports::LearnerReports;
 use roll_call::RollCall;
 
-/// The timeout of step 4, as a multiple of `patience_ms`. The leader then stops announcing the new
-/// roster to the acceptors of the old roster.
+/// The timeout of step 4, as a multiple of the basic timeout `patience_ms`. After this time, the
+/// leader stops announcing the new roster to the acceptors of the old roster.
 const ANNOUNCE_TIMEOUTS: u64 = 5;
 /// The timeout of step 2, as a multiple of `patience_ms`. The leader returns to step 1 if the next
 /// roster's acceptors don't keep up for this long.
@@ -82,8 +83,8 @@ enum Step {
         /// Whether Phase 1 found votes for the next roster. The leader must then finish the change
         /// (M6).
         is_inherited: bool,
-        /// Milliseconds since this step or its roll call began, or since the next roster was last
-        /// seen to keep up.
+        /// Milliseconds since this step's timeout was last restarted. It is restarted when the roll
+        /// call begins, and whenever the next roster is seen to keep up.
         waited_ms: u64,
         /// The roll call, which begins when all other conditions for step 3 are met.
         roll_call: Option<RollCall>,
@@ -115,7 +116,7 @@ impl Step {
         }
     }
 
-    /// The next roster and the barrier, while votes count in both rosters.
+    /// The next roster and the barrier, in steps 2 and 3.
     fn joint(&self) -> Option<(&Arc<Roster>, Slot)> {
         match self {
             Step::Joint { target, barrier, .. } | Step::Vote { target, barrier } => {
@@ -142,20 +143,22 @@ pub(crate) enum Transition {
     RollCallOpened,
     /// Step 3 has begun: the acceptors must be asked for their votes.
     VoteOpened,
-    /// Step 4 has begun: the new roster is in effect, and votes count only in that roster.
+    /// Step 4 has begun: the new roster is in effect, and a slot needs a quorum of only that
+    /// roster.
     InForce,
     /// Step 4 is over: the leader stops sending to the removed acceptors.
     Finished,
-    /// The leader has aborted, or returned to step 1: votes count only in the old roster.
+    /// The leader has aborted, or returned to step 1: a slot needs a quorum of only the current
+    /// roster again.
     Reverted,
 }
 
-/// The state of the rest of the leader, as far as a reconfiguration needs it.
+/// The inputs that a reconfiguration needs from the rest of the leader.
 #[derive(Clone, Copy)]
 pub(crate) struct ReconfigInput<'a> {
     pub(crate) progress: &'a ProgressTracker,
     pub(crate) reports: &'a LearnerReports,
-    /// The prefix that an acceptor holds by now if it keeps up.
+    /// The prefix that an acceptor should hold by now, if it isn't lagging.
     pub(crate) expected_prefix: Slot,
     /// The last slot that was proposed, or is known to be chosen.
     pub(crate) last_opened: Slot,
@@ -174,10 +177,11 @@ pub(crate) struct Reconfiguration {
     /// The chosen prefix when this leadership began. An acceptor counts as caught up only if it
     /// holds at least this prefix.
     initial_prefix: Slot,
-    /// The number of roll calls since the last vote was opened.
+    /// The number of roll calls since step 3 last began. It gives each roll call a different probe
+    /// number.
     roll_calls: u64,
-    /// In step 2, the slot that a quorum of the next roster must hold before the step's timeout is
-    /// restarted again.
+    /// In step 2, the next roster counts as keeping up once a quorum of it holds this slot. See
+    /// `check_progress`.
     keep_up_slot: Slot,
 }
 
@@ -204,7 +208,7 @@ impl Reconfiguration {
         }
     }
 
-    /// The rosters in which votes count.
+    /// The rosters whose quorums must vote for a slot.
     #[inline]
     pub(crate) fn rosters(&self) -> &Rosters {
         &self.rosters
@@ -249,8 +253,8 @@ impl Reconfiguration {
         assert!(self.rosters.since <= self.ballot, "M7: the roster is newer than the ballot: {self:?}");
     }
 
-    /// Moves to `step`, and updates the rosters in which votes count. Every transition goes through
-    /// this function.
+    /// Moves to `step`, and updates the rosters whose quorums must vote for a slot. Every
+    /// transition goes through this function.
     fn enter(&mut self, step: Step) {
         assert!(
             !self.step.is_irrevocable() || matches!(step, Step::Vote { .. } | Step::Announce { .. }),
@@ -307,13 +311,17 @@ impl Reconfiguration {
         Transition::Started
     }
 
-    /// Returns the next roster's acceptors that haven't replied from the expected disk, and the
-    /// largest number of slots that any of the others lacks. Exempt acceptors are ignored.
+    /// How far the next roster's acceptors are from having caught up. Exempt acceptors are ignored.
+    /// Returns two things:
+    ///
+    /// - the acceptors that haven't replied from the disk that the next roster names, and
+    /// - the largest number of slots that any other acceptor lacks.
     fn lag(&self, target: &Target, input: ReconfigInput<'_>) -> (Vec<AcceptorId>, u64) {
         let expected = input.expected_prefix.max(self.initial_prefix);
         let (mut silent, mut slots) = (Vec::new(), 0);
         for (&acceptor, &disk) in &target.roster.disks {
-            // A new disk is never exempt, because the request may name a disk that doesn't exist.
+            // Only a disk that is already a member can be exempt. A new disk must reply first,
+            // because the request may name a disk that doesn't exist.
             if target.exempt.contains(&acceptor) && self.rosters.now.is_member((acceptor, disk)) {
                 continue;
             }
@@ -355,7 +363,8 @@ impl Reconfiguration {
                     return None;
                 }
 
-                // An inherited vote has already begun, so a roll call couldn't prevent anything.
+                // The roll call is meant to keep a vote from beginning without a quorum. Skip it if
+                // an earlier leader has begun the vote already.
                 match roll_call {
                     None if !is_inherited => return Some(self.open_roll_call(target.clone(), barrier)),
                     Some(call) if !call.has_quorum(&self.rosters) => return None,
@@ -399,7 +408,8 @@ impl Reconfiguration {
     }
 
     /// The rosters to send to `acceptor`, or `None` if it is disconnected or has already recorded
-    /// them. In step 3 they include the next roster, which serves as the request for a vote.
+    /// them. In step 3 they include the next roster, and receiving them asks the acceptor to vote
+    /// for that roster.
     pub(crate) fn rosters_for(&self, acceptor: AcceptorId, progress: &ProgressTracker) -> Option<Rosters> {
         let is_vote = matches!(self.step, Step::Vote { .. });
         let rosters = if is_vote { self.rosters.clone() } else { self.rosters.in_force() };
@@ -419,8 +429,9 @@ impl Reconfiguration {
         acceptors
     }
 
-    /// Returns the removed acceptors as soon as a quorum has recorded the new roster, so that they
-    /// may learn of their removal (M10). Returns `None` before that moment, and on all later calls.
+    /// Returns the removed acceptors at the moment when they may be told of their removal: once a
+    /// quorum has recorded the new roster (M10). Returns `None` before that moment, and on all
+    /// later calls.
     pub(crate) fn release_removed(&mut self, progress: &ProgressTracker) -> Option<Vec<AcceptorId>> {
         if !self.is_removal_pending || !self.is_recorded_by_quorum(progress) {
             return None;
@@ -433,16 +444,16 @@ impl Reconfiguration {
         self.acceptors().into_iter().filter(|acceptor| self.may_be_removed(*acceptor, progress)).collect()
     }
 
-    /// Whether this acceptor might stop when it learns of the current roster (M10): its disk isn't
-    /// a member, and it has recorded only an older roster.
+    /// Whether this acceptor might stop if it were sent the current roster (M10). This is so if its
+    /// disk isn't in that roster, and it knows only an older roster.
     fn may_be_removed(&self, acceptor: AcceptorId, progress: &ProgressTracker) -> bool {
         let in_force = &self.rosters.now;
         !progress.is_member(acceptor, in_force)
             && progress.roster_version(acceptor).is_some_and(|(number, _)| number < in_force.number)
     }
 
-    /// Whether a Phase-2 quorum of the current roster has recorded that roster. Every Phase-1
-    /// quorum of the roster then reports it.
+    /// Whether a Phase-2 quorum of the current roster has recorded that roster. Quorums overlap, so
+    /// every Phase-1 quorum of this roster then includes an acceptor that knows it.
     fn is_recorded_by_quorum(&self, progress: &ProgressTracker) -> bool {
         let in_force = &self.rosters.now;
         let recorders: Vec<Voter> = progress.with_rosters(|(number, _)| number >= in_force.number).collect();
@@ -464,10 +475,12 @@ impl Reconfiguration {
         Some(Transition::Finished)
     }
 
-    /// Starts a reconfiguration if an acceptor has an orphaned vote: a vote for a next roster that
-    /// no later leader has found. Quorum reads would keep waiting for that roster's acceptors. So
-    /// the leader supersedes the vote with a reconfiguration to the current members, under the next
-    /// roster number.
+    /// Starts a reconfiguration if an acceptor has an *orphaned vote*: a vote for a next roster
+    /// that an earlier leader began, and that this leader's Phase 1 didn't find.
+    ///
+    /// That reconfiguration will never finish, but quorum reads that see the vote would keep
+    /// waiting for the next roster's acceptors. So the leader makes the vote obsolete, by
+    /// installing a new roster with the same members as the current one.
     pub(crate) fn supersede_orphaned_vote(&mut self, progress: &ProgressTracker) -> Option<Transition> {
         let in_force = &self.rosters.now;
         progress.with_rosters(|(number, vote)| number == in_force.number && !vote.is_none()).next()?;
@@ -476,9 +489,10 @@ impl Reconfiguration {
         Some(self.start(next, exempt))
     }
 
-    /// Restarts the timeout of step 2 as long as the next roster keeps up, and so delays no write.
-    /// The learners' checkpoints may take a long time. If the step timed out and began again, its
-    /// new barrier would require even newer checkpoints.
+    /// Restarts the timeout of step 2 if the next roster's acceptors keep up. The step then delays
+    /// no write, and can wait as long as the learners need for their checkpoints. A timeout
+    /// wouldn't help: the step would begin again with a later barrier, which requires even newer
+    /// checkpoints.
     pub(crate) fn check_progress(&mut self, progress: &ProgressTracker, last_opened: Slot) {
         if let Step::Joint { target, barrier, waited_ms, roll_call: None, .. } = &mut self.step
             && progress.held_by_quorum(&target.roster) >= self.keep_up_slot.max(*barrier)

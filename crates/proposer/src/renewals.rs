@@ -1,24 +1,25 @@
 //! Tracks lease renewals that have reached the leader but aren't in the log yet, so that their
-//! leases don't expire (D24: a lease doesn't expire while a renewal is waiting at the leader).
+//! leases don't expire in the meantime.
 //!
-//! The expiry of a lease has no effect if a renewal precedes it in the log. But expiries are
-//! proposed by learners, and so could overtake a renewal that is waiting in its tenant's fair
-//! queue, or that was refused as busy. The leader therefore drops the expiries of those leases.
-//! Learners propose an expiry again at each tick, so nothing is lost. Other leases still expire on
-//! time.
+//! A lease expires through a command that a learner proposes. That command has no effect if a
+//! renewal precedes it in the log. But it could overtake a renewal that is waiting in the fair
+//! queue, or that was refused as busy. The leader therefore drops the commands that would expire
+//! those leases. This only postpones an expiry, because learners keep proposing it. Other leases
+//! still expire on time.
 
 use std::collections::BTreeMap;
 
 use synod_protocol::command::{self, BatchBuilder, Command, Operation, decode_lease_ids};
 use synod_protocol::{LeaseId, Value};
 
-/// The number of resend rounds (intervals of the leader's retransmission timer) that a client has
-/// to retry a refused renewal.
+/// After a renewal was refused, its lease is protected for this many resend rounds, so that the
+/// client can retry. A resend round is one interval of the leader's retransmission timer.
 const RETRY_ROUNDS: u8 = 10;
-/// The wait for a retry is cut to this many rounds when a renewal enters the pipeline. The wait
-/// doesn't end at once, because that renewal may be a duplicate.
+/// When a renewal of the lease is accepted, the remaining protection is cut to this many rounds. It
+/// doesn't end at once, because the accepted renewal may be a duplicate of an older one, rather
+/// than the awaited retry.
 const ROUNDS_AFTER_RETRY: u8 = 2;
-/// The maximum number of leases that are tracked, which bounds the memory (I14).
+/// The maximum number of leases that are tracked, which bounds the memory.
 const MAX_LEASES: usize = 1 << 18;
 
 /// The delayed renewals of one lease.
@@ -52,9 +53,9 @@ impl DelayedRenewals {
         }
     }
 
-    /// Records that these commands enter the pipeline. A renewal among them shortens the wait for a
-    /// retry. On slow disks, the full wait would keep an abandoned lease alive for a minute (I27: a
-    /// lease lives only as long as it is renewed).
+    /// Records that these commands were accepted, and will get a slot. If they renew a lease that
+    /// is waiting for a retry, that wait is shortened. Resend rounds are long on slow disks, so the
+    /// full wait could keep an abandoned lease alive for a minute.
     #[inline]
     pub(crate) fn on_admitted(&mut self, commands: &Value) {
         if !self.is_empty() {
@@ -74,8 +75,9 @@ impl DelayedRenewals {
         });
     }
 
-    /// Returns `commands` without the expiries of leases that have delayed renewals, or without any
-    /// expiries if `drops_all` is true. Returns `None` if there is nothing to remove.
+    /// Removes the expiries of leases with delayed renewals from `commands`, and returns the
+    /// remaining commands. If `drops_all` is true, removes all expiries. Returns `None` if there is
+    /// nothing to remove.
     #[cold]
     pub(crate) fn without_expiries(&self, commands: &Value, drops_all: bool) -> Option<Value> {
         let all = || command::commands(commands.bytes()).map_while(|command| command);

@@ -2,14 +2,13 @@
 //! the same ballot if the quorum answers again.
 //!
 //! The leader can't distinguish a network partition from acceptors that are all waiting for slow
-//! disks. So it acts as in a partition: it stops its heartbeats, and refuses proposals. If there is
-//! a partition and the acceptors can answer a rival proposer, the rival is elected. If the
-//! acceptors were only slow, they answer this proposer as early as any rival, and this proposer
-//! resumes before a rival's backoff has ended.
+//! disks. So it acts as in a partition: it stops its heartbeats, and refuses proposals. If there
+//! really is a partition, the acceptors elect a rival proposer that they can reach. If the
+//! acceptors were only slow, they answer this proposer as early as any rival. This proposer then
+//! resumes at once, while the rivals are still in their election backoff.
 //!
-//! To the acceptors, a leader that resumes looks like a leader whose process was paused, so no
-//! safety rule depends on this file. The slots in flight keep their values (S1: one value per slot
-//! and ballot).
+//! Resuming is safe, because to the acceptors it looks as if the leader's process had been paused.
+//! The slots in flight keep their values, so no slot gets two values in one ballot.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +28,9 @@ pub(crate) struct Suspension {
 }
 
 impl Suspension {
-    /// Suspends `leader`. Returns `None` if votes count in two rosters, because the pre-vote, which
-    /// detects the quorum's return, probes only one roster.
+    /// Suspends `leader`. Returns `None` if it is in the middle of a reconfiguration, and needs
+    /// quorums of two rosters. It couldn't tell when to resume, because the pre-vote probes that
+    /// detect the quorum's return go to only one roster.
     pub(crate) fn of(leader: Box<Leader>) -> Option<Suspension> {
         let is_joint = leader.rosters().heir.is_some();
         (!is_joint).then(|| Suspension { leader, present: BTreeSet::new(), votes: Vec::new() })

@@ -1,22 +1,25 @@
 //! Log truncation (compaction): the leader raises the *floor*, the first slot that acceptors must
-//! keep, and sends it with every Accept. Acknowledged writes must survive the loss of disks (S8),
-//! so a slot is dropped only after enough learners have synced it (S11). During a reconfiguration,
-//! that must be true in both rosters (M9).
+//! keep, and sends it with every Accept.
 //!
-//! Acceptors normally keep a slot until every learner has synced it, so that any one learner's disk
-//! is enough for a recovery. But a dead learner must not block truncation forever. So once enough
-//! learners have synced a slot ([`reports`]), the slot's grace period begins ([`grace`]). The
-//! period ends when the log has grown by a budget: `pin_bytes`, or the acceptors' free space if
-//! that is less. Halfway through the period, the learners that haven't synced the slot are asked
-//! for a checkpoint.
+//! Acknowledged writes must survive the loss of disks. So a slot is dropped only after *enough*
+//! learners have synced it, which means at least half of them ([`reports`]). During a
+//! reconfiguration, that must be true in both rosters. These are the rules S8, S11 and M9 of the
+//! specification.
 //!
-//! A learner is left behind only if enough of the learners that have synced the slot are connected.
-//! Disconnected learners may have lost their disks, and the lagging learner would then have the
-//! last copy of the data.
+//! Acceptors normally keep a slot even longer, until every learner has synced it. Any one learner's
+//! disk is then sufficient for a recovery. But a dead learner must not block truncation forever. So
+//! once enough learners have synced a slot, the others get a *grace period* ([`grace`]). The period
+//! ends when the log has grown by `pin_bytes`, or by the acceptors' free space if that is less.
+//! Halfway through the period, the learners that haven't synced the slot are asked for a
+//! checkpoint.
 //!
-//! Once a floor has been announced, it stays valid: the slots below it are chosen, and enough
-//! learners have synced them. So the leader also adopts the floors that acceptors report
-//! ([`floor`]).
+//! Even after the grace period, the slot is dropped only if enough *connected* learners have synced
+//! it. Disconnected learners may have lost their disks. A lagging learner would then be the last
+//! one with the data, and would need the slot to catch up.
+//!
+//! The leader also adopts the floors that earlier leaders have sent to the acceptors ([`floor`]).
+//! Such a floor stays valid, because the slots below it are chosen, and enough learners have synced
+//! them.
 
 mod floor;
 mod grace;
@@ -31,7 +34,7 @@ use floor::Floor;
 use grace::GracePeriods;
 use reports::LearnerReports;
 
-/// The state of the rest of the leader, as far as log truncation needs it.
+/// The inputs that log truncation needs from the rest of the leader.
 #[derive(Clone, Copy)]
 pub(crate) struct TruncationInput<'a> {
     pub(crate) rosters: &'a Rosters,
@@ -49,14 +52,18 @@ impl TruncationInput<'_> {
     }
 
     /// The bytes by which the log may grow during a slot's grace period. This is at most
-    /// `pin_bytes`. Waiting for a disconnected learner must not fill any acceptor's disk, so the
-    /// fullest acceptor then sets the limit. Waiting for a learner that is only behind must not
-    /// stop the cluster, so a quorum's free space then sets the limit.
+    /// `pin_bytes`, and is further limited by the acceptors' free space:
+    ///
+    /// - If some learner is disconnected, the fullest acceptor sets the limit. Waiting for that
+    ///   learner must not fill any disk.
+    /// - If the learners are only behind, the free space of a quorum sets the limit. Waiting for
+    ///   them may fill some disks, but must not stop the cluster.
     fn grace_bytes(&self) -> u64 {
         let is_disconnected = self.learners().any(|id| !self.subscribers.has(id));
         let min_bytes = self.progress.min_free_bytes();
-        // A quorum has less space than the fullest active acceptor only if some acceptors are
-        // inactive. Dropping slots wouldn't help in that case.
+        // Inactive acceptors count as full in `quorum_free_bytes`, so it can be below `min_bytes`.
+        // Don't shorten the period in that case, because dropping slots wouldn't bring those
+        // acceptors back.
         let quorum_bytes = min_bytes.max(self.progress.quorum_free_bytes());
         self.tuning.pin_bytes.min(if is_disconnected { min_bytes } else { quorum_bytes })
     }
@@ -68,8 +75,8 @@ pub(crate) struct Truncation {
     floor: Floor,
     grace: GracePeriods,
     /// Learners are asked to checkpoint the slots up to this one at once, because an acceptor needs
-    /// to drop them from its corrupt journal. The slots' grace period still applies (I11: no slot
-    /// is discarded too early).
+    /// to drop them from its corrupt journal. This only brings the checkpoints forward, and doesn't
+    /// shorten the grace period.
     urgent: Slot,
 }
 
@@ -91,13 +98,14 @@ impl Truncation {
         self.floor.highest_reported()
     }
 
-    /// Adopts the floor that an acceptor has reported, as far as the chosen prefix reaches.
+    /// Adopts the floor that an acceptor has reported, but raises this leader's floor no further
+    /// than the end of the chosen prefix.
     pub(crate) fn record_acceptor_floor(&mut self, reported: Slot, chosen: Slot) {
         self.floor.record(reported, chosen);
     }
 
-    /// Requests checkpoints of the slots up to `last` without waiting for half of their grace
-    /// period.
+    /// Asks the learners to checkpoint the slots up to `last` now, rather than halfway through the
+    /// slots' grace period.
     pub(crate) fn hurry(&mut self, last: Slot) {
         self.urgent = self.urgent.max(last);
     }
@@ -107,14 +115,15 @@ impl Truncation {
         self.grace.record_chosen(values);
     }
 
-    /// Counts a tick of healing. Returns for how many ticks the chosen prefix has been stalled
-    /// below an acceptor's floor.
+    /// Call this at each run of healing, which is called a tick. If an acceptor has truncated slots
+    /// beyond this leader's chosen prefix, returns the number of ticks since that prefix last
+    /// advanced. Otherwise returns 0.
     pub(crate) fn tick_stalled(&mut self, chosen: Slot) -> u64 {
         self.floor.tick_stalled(chosen)
     }
 
-    /// Raises the floor as far as the learners' reports and the grace periods allow. Only slots up
-    /// to `streamed` begin their grace period.
+    /// Raises the floor as far as the learners' reports and the grace periods allow. `streamed` is
+    /// the last slot that was sent to the learners, and no later slot begins its grace period.
     pub(crate) fn raise_floor(
         &mut self,
         reports: &LearnerReports,
@@ -143,9 +152,11 @@ impl Truncation {
     }
 
     /// Whether a learner should write a checkpoint at once. The learner has received the slots
-    /// below `next`, and has synced the slots up to `synced`. A checkpoint is needed if the
-    /// learner's disk lacks slots that acceptors have dropped or will drop soon, and the learner
-    /// has received all of those slots.
+    /// below `next`, and has synced the slots up to `synced`.
+    ///
+    /// It should if its last checkpoint lacks slots that acceptors have dropped or will drop soon.
+    /// But it must have received all of those slots first, or the new checkpoint wouldn't cover
+    /// them either.
     pub(crate) fn needs_checkpoint(&self, synced: Slot, next: Slot, input: TruncationInput<'_>) -> bool {
         let half_expired = self.grace.last_older_than(input.grace_bytes() / 2, input.chosen, input.tuning);
         let half_expired = half_expired.max(self.urgent);
@@ -153,7 +164,7 @@ impl Truncation {
         synced < needed && needed < next
     }
 
-    /// Panics if a slot that isn't chosen is below the floor or in its grace period.
+    /// Panics if an unchosen slot has been truncated, or has begun its grace period.
     pub(crate) fn assert_invariants(&self, chosen: Slot) {
         let floor = &self.floor;
         assert!(floor.slot() <= chosen.next(), "S11: {floor:?}, but chosen up to {chosen}");

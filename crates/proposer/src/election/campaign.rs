@@ -1,7 +1,8 @@
 //! A campaign: the timeouts, retransmissions and heartbeats of one ballot's Phase 1.
 //!
-//! [`Phase1`] decides when each acceptor is sent a Prepare. The promises are counted in
-//! `phase1.rs`, whose state this file can only read.
+//! [`Phase1`] decides when each acceptor is sent a Prepare. A large promise arrives in several
+//! *chunks*, each of which is requested with another Prepare. The promises are counted in
+//! `phase1.rs`.
 
 use std::collections::BTreeSet;
 
@@ -15,19 +16,23 @@ use synod_protocol::{AcceptorId, Ballot, Rosters, Slot};
 use super::phase1::{Phase1Step, Promises};
 use crate::timer::{Out, Timer};
 
-/// A quorum counts as distant if its round trip lasts this many heartbeat intervals.
+/// A quorum counts as distant if its round trip, including the delay of slow disks, lasts at least
+/// this many heartbeat intervals.
 const FAR_HEARTBEATS: u64 = 3;
 
 /// Phase 1 of one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Phase1 {
-    /// The ballot. This is a copy for reading: Phase 1 keeps the ballot that it was created with.
+    /// The ballot. This field is only a copy, so changing it doesn't change the ballot of the
+    /// Prepares.
     pub ballot: Ballot,
-    /// The rosters whose quorums must promise: the newest one that is known to be in effect, and
-    /// the next roster with the highest-ballot vote among the promises (M5).
+    /// The newest roster that is known to be in effect, and the next roster if a promise has
+    /// reported one. A quorum of each must promise (rule M5 of the specification). If promises
+    /// report different next rosters, the one with the highest ballot counts.
     pub rosters: Rosters,
     promises: Promises,
-    /// The acceptors with a transfer in progress, which is probably a chunk of their promise.
+    /// The acceptors with a *transfer* in progress: a large message that is still arriving over a
+    /// slow link. That message is probably a chunk of the acceptor's promise.
     transfers: BTreeSet<AcceptorId>,
     /// The acceptors whose promises are ignored. See [`Rerun::excluded`].
     excluded: BTreeSet<AcceptorId>,
@@ -38,8 +43,10 @@ pub struct Phase1 {
 pub(crate) struct Rerun {
     /// The highest floor that an acceptor has reported.
     pub(crate) floor: Slot,
-    /// Acceptors that hold a slot which they can't read. Their held prefixes would hide the other
-    /// acceptors' votes for that slot. Ignoring a promise is as safe as losing it.
+    /// The acceptors whose promises the new Phase 1 ignores, because their copy of a needed slot is
+    /// corrupt. Their promises would report the slot as chosen, so Phase 1 wouldn't collect the
+    /// other acceptors' votes, which contain the value. Ignoring a promise is safe, because the
+    /// network could have lost it too.
     pub(crate) excluded: BTreeSet<AcceptorId>,
 }
 
@@ -61,17 +68,20 @@ impl Phase1 {
         }
     }
 
-    /// Sends these acceptors only heartbeats. Their replies neither count nor postpone the timeout.
+    /// Excludes these acceptors from the campaign: they are sent only heartbeats. Their replies
+    /// don't count as promises, and don't postpone the timeout.
     pub(crate) fn without(self, excluded: BTreeSet<AcceptorId>) -> Phase1 {
         Phase1 { excluded, ..self }
     }
 
-    /// The disks' positions, which are sent with each Prepare, or `None` if none is known.
+    /// The highest known position of each acceptor's disk, or `None` if no position is known. These
+    /// are sent to the acceptors ahead of the Prepares, to detect disks that were rolled back.
     pub fn positions(&self) -> Option<DiskPositions> {
         Some(self.promises.positions().clone()).filter(|positions| !positions.is_empty())
     }
 
-    /// The slot above which the next chunk from `acceptor` begins, or `None` if none is needed.
+    /// Where the next chunk of `acceptor`'s promise begins: it must report the votes above the
+    /// returned slot. `None` if the promise is complete, or the acceptor is excluded.
     pub fn next_chunk_after(&self, acceptor: AcceptorId) -> Option<Slot> {
         if self.excluded.contains(&acceptor) || self.promises.complete().any(|id| id == acceptor) {
             return None;
@@ -79,8 +89,9 @@ impl Phase1 {
         Some(self.promises.reported_up_to(acceptor))
     }
 
-    /// A transfer to or from an acceptor has made progress, or has ended. Phase 1 doesn't time out
-    /// while a promise that it lacks may be arriving.
+    /// Records that a transfer to or from an acceptor has made progress, or has ended. If that
+    /// acceptor's promise is incomplete, progress postpones the timeout of Phase 1, because the
+    /// transfer may be the promise.
     pub(crate) fn on_transfer(
         &mut self,
         acceptor: AcceptorId,
@@ -105,7 +116,8 @@ impl Phase1 {
     pub(crate) fn send_prepares(&self, times: Timeouts, effects: &mut Out) {
         for acceptor in self.rosters.acceptors().into_iter().filter(|id| !self.transfers.contains(id)) {
             if let Some(after) = self.next_chunk_after(acceptor) {
-                // An acceptor whose disk was rolled back must find out before it promises.
+                // Send the disk positions first, so that an acceptor whose disk was rolled back
+                // finds out before it promises.
                 self.send_positions(acceptor, effects);
                 self.send_prepare(acceptor, after, effects);
             }
@@ -113,10 +125,13 @@ impl Phase1 {
         effects.set_timer(Timer::Resend, Delay::exactly(times.resend_ms));
     }
 
-    /// If the quorum is distant, repeats the Prepare to the acceptors that have promised, and sets
-    /// the timer for the next repetition. Otherwise a nearby acceptor would report this candidate
-    /// as silent before a distant one has replied, and a rival would interrupt every campaign. The
-    /// same applies if acceptors are excluded, because a rival can use them and finish sooner.
+    /// Keeps the acceptors from reporting this candidate as silent during a long campaign. The
+    /// heartbeat is a repeated Prepare, sent to the acceptors that have promised or are excluded.
+    /// It is sent periodically, but only in two cases:
+    ///
+    /// - The quorum is distant. A nearby acceptor would time out before a distant one has replied,
+    ///   so a rival would interrupt every campaign.
+    /// - Some acceptors are excluded. A rival could use their promises, and finish sooner.
     pub(crate) fn heartbeat(&self, times: Timeouts, effects: &mut Out) {
         let is_near = times.round_trip_ms + times.disk_delay_ms() < FAR_HEARTBEATS * times.heartbeat_ms;
         if is_near && self.excluded.is_empty() {

@@ -1,14 +1,13 @@
 //! The pre-vote: before a proposer starts a ballot, it probes the acceptors to find out whether the
-//! leader is silent. This has the same purpose as Raft's PreVote (Ongaro's dissertation, 2014). It
-//! serves liveness (I15: once the faults end, commands are chosen and the leader stays the same).
+//! leader is silent. This has the same purpose as Raft's PreVote (Ongaro's dissertation, 2014): it
+//! keeps the leadership stable (rule I15 of the specification).
 //!
-//! The quorum that a leader needs is also the failure detector: a proposer campaigns only when a
-//! Phase-1 quorum of acceptors reports that the leader is silent. So a proposer that can't reach a
-//! quorum can't depose a working leader. Acceptors report only whether the leader is silent, not
-//! for how long, because they have a timer but no clock.
+//! The acceptors serve as the failure detector. A proposer campaigns only when a Phase-1 quorum of
+//! them reports that the leader is silent. So a proposer that can't reach a quorum can't depose a
+//! working leader. Acceptors report only whether the leader is silent, not for how long, because
+//! they have a timer but no clock.
 //!
-//! A *tick* in this file is a tick of the handover's periodic timer, which by default fires about
-//! every 100 ms.
+//! A *tick* in this file is a period of about 100 ms by default. `handover.rs` sets its timer.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +18,12 @@ use synod_protocol::{AcceptorId, Ballot, DiskId, ProposerId, Roster, Rosters, Vo
 
 use crate::timer::{Out, Timer};
 
-/// An acceptor counts as reachable for this many ticks after its reply, plus the ticks that slow
-/// disks add.
+/// An acceptor counts as reachable for this many ticks after its reply. On slow disks, `disk_ticks`
+/// is added.
 const MAX_REPLY_AGE: u64 = 10;
 
-/// Selects the part of the backoff range from which a proposer draws its random delay, so that the
-/// proposer with the highest priority usually campaigns first.
+/// The part of the backoff range from which a proposer draws its random delay. A proposer with a
+/// higher priority gets an earlier part, so that it usually campaigns first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Precedence {
     /// The first eighth of the range.
@@ -35,18 +34,20 @@ pub(crate) enum Precedence {
     Last,
 }
 
-/// A pre-vote, which lasts as long as the proposer neither runs Phase 1 nor leads.
+/// The state of the pre-vote. A proposer is in the pre-vote whenever it neither runs Phase 1 nor
+/// leads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PreVote {
-    /// The number of the probe, unique in this incarnation. The probe is sent repeatedly under this
-    /// number, so that a slow reply still counts. Replies to other probes are stale.
+    /// The number of the current probe, which is unique within this run of the process. The probe
+    /// is repeated under the same number, so that a slow reply still counts. Replies with any other
+    /// number are stale.
     pub probe: u64,
     /// Each acceptor's latest reply: the acceptor's disk, the ballot that it has promised, and
     /// whether that ballot's leader is silent.
     replies: BTreeMap<AcceptorId, (DiskId, Ballot, bool)>,
     /// The age of each entry in `replies`, in ticks.
     ages: BTreeMap<AcceptorId, u64>,
-    /// The ticks that slow disks add to the time between two replies.
+    /// How many ticks longer a reply may take because the acceptors' disks are slow.
     disk_ticks: u64,
     /// The number of consecutive ticks at which `may_campaign` was true.
     silent_ticks: u64,
@@ -103,9 +104,11 @@ impl PreVote {
         }
     }
 
-    /// Whether enough acceptors have answered the probe. A Phase-1 quorum must report the leader as
-    /// silent, and a Phase-2 quorum must have replied at all. Otherwise a proposer that reaches
-    /// only the smaller of the two quorums would depose leaders, and then get nothing chosen.
+    /// Whether the replies allow this proposer to campaign. A Phase-1 quorum must report the leader
+    /// as silent, and a Phase-2 quorum must have replied, with either answer.
+    ///
+    /// The second condition matters if a Phase-2 quorum is the larger one. Without it, a proposer
+    /// could depose the leader, and then be unable to get any value chosen.
     pub fn may_campaign(&self, rosters: &Rosters) -> bool {
         let voters = |all: bool| -> Vec<Voter> {
             let counted = self.replies.iter().filter(|(_, (_, _, silent))| all || *silent);
@@ -121,8 +124,8 @@ impl PreVote {
         self.silent_ticks = if self.may_campaign(rosters) { self.silent_ticks + 1 } else { 0 };
     }
 
-    /// Whether this proposer has waited `ticks` ticks since it became able to campaign. The wait
-    /// gives fitter proposers a head start. It doesn't apply once the backoff has begun.
+    /// Whether this proposer has been able to campaign for at least `ticks` ticks. This wait lets
+    /// proposers that are fitter to lead campaign first. Always true once the backoff has begun.
     pub(crate) fn has_waited(&self, ticks: u64) -> bool {
         self.resolve != PreVoteStage::Watching || self.silent_ticks >= ticks
     }
@@ -176,8 +179,9 @@ impl PreVote {
         effects.set_timer(Timer::Probe, Delay::exactly(times.probe_ms));
     }
 
-    /// Called when a quorum reports the leader as silent. Starts the backoff if it hasn't begun.
-    /// Returns true if the report answers the confirming probe, in which case Phase 1 must begin.
+    /// Handles a quorum's report that the leader is silent, and starts the backoff if it hasn't
+    /// begun. Returns true if the backoff is over and the report confirms the silence. The caller
+    /// must then begin Phase 1.
     pub(crate) fn on_leader_silent(
         &mut self,
         times: Timeouts,
@@ -201,21 +205,22 @@ impl PreVote {
     }
 
     /// Cancels the backoff if this proposer may not campaign any more, for example because the
-    /// leader is alive again. Restarts the backoff if its range has shrunk.
+    /// leader is alive again. Restarts the backoff if the maximum delay has become shorter since
+    /// the backoff began.
     pub(crate) fn review_backoff(&mut self, rosters: &Rosters, times: Timeouts, effects: &mut Out) {
         let PreVoteStage::Waiting(max_ms) = self.resolve else { return };
         if !self.may_campaign(rosters) {
             self.resolve = PreVoteStage::Watching;
             effects.cancel_timer(Timer::Stand);
         } else if times.election_jitter_ms < max_ms {
-            // The range was derived from round trips that were too long: an acceptor seemed far
-            // away, but was only paused.
+            // The maximum delay grows with the measured round trips. An acceptor that was only
+            // paused can make them seem far too long.
             self.start_backoff(times.election_jitter_ms, Precedence::Equal, effects);
         }
     }
 
-    /// Handles the end of the backoff, or the timeout of the confirming probe. Returns true if the
-    /// backoff has ended, so that the caller must send the confirming probe.
+    /// Handles the timer that ends the backoff, or that ends the wait for the confirming probe's
+    /// replies. Returns true in the first case. The caller must then send the confirming probe.
     pub(crate) fn on_campaign_timer(&mut self, times: Timeouts, effects: &mut Out) -> bool {
         match self.resolve {
             PreVoteStage::Waiting(_) => {

@@ -1,21 +1,25 @@
-//! Detects that the leader's own network links are the bottleneck of its writes, and estimates
-//! their bandwidth.
+//! Detects that the leader's own network links are the bottleneck of its writes, so that it can
+//! step down in favour of a proposer with more bandwidth.
 //!
-//! A [transfer](synod_protocol::transport#transfers) (a large message that is still arriving)
-//! counts as a sign of life, so no timeout deposes a leader behind a low-bandwidth link. Instead,
-//! the leader compares the rate at which its values are chosen with the bandwidth that the other
-//! proposers' [probes](super::link_probe) measure at the same time. If all links are slow, no other
-//! proposer measures a better rate, and the leader stays.
+//! No timeout deposes a leader behind a low-bandwidth link, because a large message that is still
+//! arriving (a [transfer](synod_protocol::transport#transfers)) counts as a sign of life. So the
+//! leader estimates its own bandwidth, from the rate at which its values are chosen. Meanwhile, the
+//! proposers that could take over (the *candidates*) measure theirs with [link
+//! probes](super::link_probe). If a candidate has far more bandwidth, the leader steps down. If all
+//! links are slow, the leader stays.
+//!
+//! Time is counted in *ticks*, which last about 100 ms by default.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use synod_protocol::{ProposerId, Slot};
 
-/// A candidate must measure more than this many times the leader's bandwidth. The margin is wide
-/// because probes overestimate: a leader sends more copies of its data than a probe does, and a
-/// traffic shaper lets an initial burst through.
+/// The leader steps down only if a candidate's bandwidth exceeds its own by this factor. The factor
+/// is large because link probes overestimate what a candidate could do as leader. A leader sends
+/// more copies of its data than a probe does, and a traffic shaper lets a short burst through at
+/// full speed.
 const ADVANTAGE_FACTOR: u64 = 8;
-/// A congestion is over after this many consecutive ticks that aren't congested.
+/// A period of congestion is over after this many consecutive ticks without congestion.
 pub(super) const CALM_TICKS: u64 = 50;
 
 /// The leader's progress, and the values that it has in flight.
@@ -31,8 +35,8 @@ pub(crate) struct Backlog {
     pub(crate) first_bytes: u64,
     /// The total size of the values in flight.
     pub(crate) bytes: u64,
-    /// Whether every quorum of the replying acceptors includes an acceptor with a transfer in
-    /// progress.
+    /// Whether the leader has to wait for a transfer to get a quorum of votes, because too few of
+    /// the responsive acceptors are free of transfers.
     pub(crate) awaits_transfer: bool,
 }
 
@@ -54,7 +58,7 @@ struct Congestion {
 /// The leader's detector of congestion on its own links.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Bottleneck {
-    /// The last opened slot at each of the latest ticks, newest first.
+    /// The recent history of `Backlog::last_opened`: one entry per tick, newest first.
     opened: VecDeque<Slot>,
     congestion: Option<Congestion>,
 }
@@ -66,10 +70,12 @@ impl Bottleneck {
         }
     }
 
-    /// Runs one tick of `tick_ms`. The tick is *congested* if a slot that was opened
-    /// `overdue_ticks` ago still isn't chosen, and the leader is waiting for a transfer. Once the
-    /// measurement has `min_ticks` congested ticks, each congested tick returns an upper bound of
-    /// the leader's bandwidth, in bytes per second.
+    /// Runs one tick, which lasts `tick_ms`. Returns an upper bound of the leader's bandwidth in
+    /// bytes per second, if this tick is congested and the measurement has at least `min_ticks`
+    /// congested ticks.
+    ///
+    /// A tick is *congested* if the leader is waiting for a transfer, and a slot that it proposed
+    /// `overdue_ticks` ago still isn't chosen.
     pub(super) fn measure(
         &mut self,
         backlog: Backlog,

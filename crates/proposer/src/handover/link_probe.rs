@@ -1,5 +1,5 @@
 //! Link probes: how a proposer that isn't the leader measures its bandwidth to a quorum of
-//! acceptors.
+//! acceptors. The leader uses the result to decide whether that proposer would be a faster leader.
 //!
 //! The bandwidth of an idle link can't be observed. So the proposer sends each acceptor a message
 //! of padding, and doubles the size after each reply, as in TCP's slow start. A probe ends after
@@ -7,9 +7,12 @@
 //!
 //! A proposer probes only when the result is needed:
 //!
-//! - while acceptors report that the leader's messages are arriving slowly, and
+//! - while acceptors report the leader as *delayed*, which means that its messages are arriving
+//!   slowly, and
 //! - after this proposer has stepped down because its links were the
 //!   [bottleneck](super::bottleneck), until its bandwidth has recovered.
+//!
+//! Time is counted in *ticks*, which last about 100 ms by default.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,20 +29,21 @@ const FIRST_BYTES: u64 = 4 << 10;
 const LAST_BYTES: u64 = 256 << 10;
 /// The total padding that a complete probe sends to one acceptor.
 const ALL_BYTES: u64 = 2 * LAST_BYTES - FIRST_BYTES;
-/// A probe ends after this many ticks, plus the ticks that its round trips take.
+/// A probe times out after this many ticks, plus an allowance for its round trips.
 const MAX_TICKS: u64 = 5;
 /// The number of messages that a complete probe sends to one acceptor. Each takes a round trip.
 pub(super) const ROUND_TRIPS: u64 = (LAST_BYTES / FIRST_BYTES).ilog2() as u64 + 1;
-/// The leader must be delayed for this many ticks before the first probe, so that a single large
-/// value doesn't cause a probe.
+/// Probing begins only after the leader has been delayed for this many ticks, so that a single
+/// large value doesn't cause a probe.
 const DELAYED_TICKS: u64 = 12;
 /// The ticks between two probes.
 const PAUSE_TICKS: u64 = 50;
-/// The pause doubles with each further probe that times out, because such a probe saturates the
-/// link. This is the maximum number of doublings.
+/// The maximum number of times that the pause between probes doubles. It doubles when probes keep
+/// timing out, because each of those probes saturates the link.
 const MAX_DOUBLINGS: u32 = 3;
-/// Links that were the bottleneck count as recovered once their bandwidth has grown by this factor,
-/// or a probe completes.
+/// After this proposer has stepped down as the bottleneck, its links count as recovered once their
+/// bandwidth has grown by this factor. They also count as recovered if a probe completes before its
+/// timeout.
 const RECOVERY_FACTOR: u64 = 4;
 
 /// A probe in progress.
@@ -59,14 +63,14 @@ pub(super) struct LinkProbe {
     running: Option<Running>,
     /// The acceptors that have reported the leader as delayed since the last tick.
     delayed: BTreeSet<AcceptorId>,
-    /// The number of ticks in which the leader had no quorum without a delayed acceptor. It is
-    /// reset after `CALM_TICKS` consecutive ticks without such a delay.
+    /// The number of ticks in which the leader was delayed. It is reset after `CALM_TICKS`
+    /// consecutive ticks without a delay.
     delayed_ticks: u64,
     /// The ticks since the leader was last delayed, up to `CALM_TICKS`.
     calm_ticks: u64,
     /// The ticks until the next probe may begin.
     pause_ticks: u64,
-    /// How often the pause after an incomplete probe has doubled.
+    /// The number of times that the pause between probes has doubled.
     doublings: u32,
     /// The bandwidth at which this proposer stepped down as the bottleneck, in bytes per second. It
     /// is cleared when the links have recovered.
@@ -151,7 +155,7 @@ impl LinkProbe {
             return None;
         };
 
-        // The result is the amount that a whole quorum has confirmed.
+        // Find the number of bytes that every acceptor of some quorum has confirmed.
         running.ticks += 1;
         let mut confirmed = Vec::from_iter(running.confirmed.values().copied());
         confirmed.sort_unstable();
@@ -181,7 +185,8 @@ impl LinkProbe {
     fn count_delay(&mut self, targets: &Targets) -> bool {
         let delayed = std::mem::take(&mut self.delayed).len();
 
-        // The leader is delayed if the acceptors that hear it without delay aren't a quorum.
+        // The leader counts as delayed if it has no quorum without the acceptors that report a
+        // delay.
         let is_delayed = delayed > 0 && targets.with_leader < targets.quorum + delayed;
 
         self.calm_ticks = if is_delayed { 0 } else { CALM_TICKS.min(self.calm_ticks + 1) };

@@ -1,11 +1,15 @@
 //! Succession: which proposer should lead, and when the leader hands over without being asked.
 //!
-//! Proposers are ranked first by their [`Handicap`]: a leader hands over to a proposer with a
-//! smaller handicap, and never to one with a greater handicap. Every proposer also measures its
-//! *delay*: the extra time that a write would take because the proposer's timers fire late, or its
-//! round trips have grown. The proposers that could lead, called *candidates*, report their
-//! handicap and delay to the leader. If the handicaps are equal, the leader yields to a candidate
-//! in three cases:
+//! The proposers that could take over are called *candidates*. They report two things to the
+//! leader:
+//!
+//! * Their [`Handicap`]: a condition that keeps a proposer from serving well, such as having no
+//!   learner.
+//! * Their *delay*: the extra time that a write would take because the proposer's timers fire late,
+//!   or its round trips have grown.
+//!
+//! A leader hands over to a candidate with a smaller handicap, and never to one with a greater
+//! handicap. If the handicaps are equal, the leader yields in three cases:
 //!
 //! * The candidate has been far faster for a while.
 //! * The candidate has far more bandwidth, and the leader's links are the
@@ -15,10 +19,11 @@
 //! Three rules keep leadership from flapping:
 //!
 //! * Delays are compared with each other, so a load that slows all proposers causes no handover.
-//! * If the successor of a slow leader is slow from the start, the workload was the cause. The
-//!   successor then keeps leading, unless it becomes twice as slow as its predecessor.
+//! * A slow leader tells its successor its delay, which the successor *inherits*. If the successor
+//!   is slow from the start too, the workload was the cause. The successor then keeps leading,
+//!   unless its delay grows to twice the inherited delay.
 //! * Each handover doubles the wait before the next handover of the same kind, as in BGP's route
-//!   flap damping (RFC 2439). The proposer that hands over keeps this count, because a candidate
+//!   flap damping (RFC 2439). The leader that hands over remembers the wait, because a candidate
 //!   that crashes would forget it.
 
 use std::cmp::Reverse;
@@ -40,12 +45,13 @@ const SLOW_TICKS: u64 = 20;
 const HEALTHY_TICKS: u64 = 50;
 /// How long the candidates may need to report to a new leader, or to report a new priority.
 const REPORT_DELAY_TICKS: u64 = 10;
-/// How long the successor of a slow leader must be fast before it hands over to a proposer with a
-/// higher priority again.
+/// The successor of a slow leader forgets the inherited delay after it has been fast for this long.
+/// Until then, it doesn't hand over for a higher priority, which could return leadership to the
+/// slow proposer.
 const RELIEF_TICKS: u64 = 100;
 /// The wait before a handover doubles at most this many times.
 const MAX_DOUBLINGS: u32 = 7;
-/// The minimum time without a handover after which a doubled wait is halved again.
+/// A doubled wait is halved again after at least this long without a handover.
 const CALM_TICKS: u64 = 600;
 /// If the leader has more bytes than this in flight, its own messages may fill a low-bandwidth
 /// link, and lengthen its round trips.
@@ -86,7 +92,7 @@ pub(super) enum Reason {
     Priority,
 }
 
-/// Flap damping: how often the wait before a handover has doubled.
+/// The state of flap damping: the number of times that the wait before a handover has doubled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Damping {
     doublings: u32,
@@ -98,8 +104,8 @@ impl Damping {
     fn on_tick(&mut self) {
         self.calm_ticks += 1;
 
-        // A longer wait also takes longer to halve: 600 ticks after one doubling, 800 after two,
-        // and 1,600 after three.
+        // The longer the wait, the more ticks must pass before it is halved: 600 after one
+        // doubling, 800 after two, and 1,600 after three.
         if self.calm_ticks >= CALM_TICKS.max((8 * HEALTHY_TICKS) << self.doublings.saturating_sub(1)) {
             *self = Damping { doublings: self.doublings.saturating_sub(1), calm_ticks: 0 };
         }
@@ -116,8 +122,9 @@ pub(super) struct Succession {
     pace: Pace,
     /// The delay at each of the latest ticks, in milliseconds.
     delays: VecDeque<u64>,
-    /// The milliseconds by which round trips exceeded their usual time, at each of the latest
-    /// [`HEALTHY_TICKS`] ticks. An entry is `None` if more than [`BULK_BYTES`] were in flight.
+    /// How much longer than usual the round trips took, in milliseconds. There is one entry for
+    /// each of the last [`HEALTHY_TICKS`] ticks. An entry is `None` if more than [`BULK_BYTES`]
+    /// were in flight.
     network_delays: VecDeque<Option<u64>>,
     /// The greatest recent delay that slow disks have caused.
     disk_ms: u64,
@@ -125,14 +132,16 @@ pub(super) struct Succession {
     disk_ticks: u64,
     bottleneck: Bottleneck,
     candidates: BTreeMap<ProposerId, Candidate>,
-    /// The delay of the previous leader if that leader handed over because it was slow, and
-    /// otherwise zero. The value is reset to zero once this leader has proved to be faster.
+    /// If the previous leader handed over because it was slow, this is its delay. Otherwise this is
+    /// zero. It is reset to zero once this leader has proved to be faster.
     inherited_delay_ms: u64,
-    /// A counter that rises by 1 per tick while this leader has less than half of the inherited
-    /// delay. Otherwise the counter falls by 4 per tick.
+    /// Measures for how long this leader has been faster than its slow predecessor. It rises by 1
+    /// in each tick in which this leader has less than half of the inherited delay, and falls by 4
+    /// in any other tick.
     relief_ticks: u64,
-    /// Whether `relief_ticks` has reached [`SLOW_TICKS`]. This leader has then handled the same
-    /// workload faster than its predecessor, so a later delay has another cause.
+    /// Whether `relief_ticks` has reached [`SLOW_TICKS`]. This leader has then shown that it can
+    /// handle the workload. If it becomes slow later, the workload isn't the cause, so it may hand
+    /// over.
     was_quick: bool,
     /// Ticks as leader, up to [`REPORT_DELAY_TICKS`].
     led_ticks: u64,
@@ -149,8 +158,9 @@ impl Succession {
 
     /// Measures this proposer's delay in one tick, and advances the flap damping.
     pub(super) fn measure(&mut self, in_flight_bytes: u64, times: Timeouts) {
-        // Remember a disk delay for a while. A restarted acceptor's disk seems fast until its first
-        // sync, although its replies to pings are slow.
+        // Remember the delay of slow disks for a while after it was last reported. A restarted
+        // acceptor reports no delay until its first sync, but may already answer pings slowly. That
+        // must not count as a network delay.
         self.disk_ticks = self.disk_ticks.saturating_sub(1);
         if times.disk_delay_ms() >= self.disk_ms || self.disk_ticks == 0 {
             self.disk_ms = times.disk_delay_ms();
@@ -158,17 +168,17 @@ impl Succession {
         }
 
         let network_ms = times.round_trip_ms.saturating_sub(with_jitter(self.pace.usual_round_trip_ms));
-        // Slow disks would delay any other leader just as much, so they don't count, even if this
-        // proposer's pings happen to wait for more syncs.
+        // Subtract the delay of slow disks, because they would delay any other leader just as much.
         let network_ms = network_ms.saturating_sub(self.disk_ms);
 
         self.network_delays.push_front((in_flight_bytes <= BULK_BYTES).then_some(network_ms));
         self.network_delays.truncate(HEALTHY_TICKS as usize);
         let bulk_ticks = self.network_delays.iter().filter(|delay| delay.is_none()).count() as u64;
 
-        // The leader's own bulk data lengthens its round trips, but that queue drains between
-        // bursts. Only the delay that remains between the bursts has another cause. If at least
-        // half of the ticks had bulk data, the network delay is ignored.
+        // Don't count the delay that the leader causes itself by sending bulk data. That delay
+        // disappears between bursts. So if there was bulk data recently, use the smallest delay of
+        // the ticks without bulk data. If at least half of the ticks had bulk data, ignore the
+        // network delay altogether.
         let network_ms = match bulk_ticks {
             0 => network_ms,
             _ if 2 * bulk_ticks < self.network_delays.len() as u64 => {
@@ -180,16 +190,17 @@ impl Succession {
         if self.delays.len() == WINDOW_TICKS {
             self.delays.pop_front();
         }
-        // A write waits for the leader twice: as a proposal, and as votes.
+        // Count this process's scheduling lag twice, because the leader handles a write twice: when
+        // the proposal arrives, and when the votes arrive.
         self.delays.push_back(2 * self.pace.lag_ms + network_ms);
 
         self.slow_damping.on_tick();
         self.priority_damping.on_tick();
     }
 
-    /// Handles an operator's change of sites or priorities. The resulting handover isn't flapping,
-    /// so the damping is reset. The handover still waits for `REPORT_DELAY_TICKS`, because the
-    /// candidates' last reports may contain their old priorities.
+    /// Handles an operator's change of sites or priorities. A handover that results from this
+    /// change isn't flapping, so the damping is reset. Such a handover still waits for at least
+    /// `REPORT_DELAY_TICKS`, because the candidates' last reports may contain their old priorities.
     pub(super) fn on_placement(&mut self) {
         self.priority_damping = Damping::default();
         for candidate in self.candidates.values_mut() {
@@ -208,7 +219,8 @@ impl Succession {
         self.candidates.iter().filter(move |(_, it)| is_fit(it)).map(|(id, _)| *id)
     }
 
-    /// The fitness of this proposer, given its priority and the number of peers that it reaches.
+    /// The measurements by which this proposer is compared with the others. `peers` is the number
+    /// of acceptors and learners that it reaches.
     pub(super) fn fitness(&self, priority: u32, peers: u32) -> Fitness {
         let mut fitness = Fitness::default();
         (fitness.priority, fitness.peers, fitness.usual_ms) =
@@ -240,7 +252,8 @@ impl Succession {
         self.candidates.remove(&candidate);
     }
 
-    /// Records the delay of the leader from which this proposer takes over. 0 clears the record.
+    /// Records the delay of the slow leader from which this proposer takes over. A delay of 0
+    /// clears the record.
     pub(super) fn inherit(&mut self, delay_ms: u64) {
         (self.inherited_delay_ms, self.relief_ticks, self.was_quick) = (delay_ms, 0, false);
     }
@@ -257,9 +270,13 @@ impl Succession {
         self.candidates.get(&candidate).map_or(0, |candidate| candidate.fitness.usual_ms)
     }
 
-    /// The candidates, best first. They are ordered by these criteria: a smaller handicap, not
-    /// being far slower than the fastest candidate, a higher priority, more reachable peers, and a
-    /// shorter time per write.
+    /// The candidates, best first. The criteria are, in this order:
+    ///
+    /// 1. a smaller handicap,
+    /// 2. not being far slower than the fastest candidate,
+    /// 3. a higher priority,
+    /// 4. more reachable acceptors and learners,
+    /// 5. a shorter time per write.
     pub(super) fn ranking(&self, times: Timeouts) -> Vec<ProposerId> {
         let least_ms = self.candidates.values().map(|it| it.fitness.delay_ms).min().unwrap_or(0);
         let mut ranking: Vec<_> = self.candidates.iter().map(|(id, it)| (*id, it.fitness)).collect();
@@ -286,8 +303,9 @@ impl Succession {
         self.was_quick |= self.relief_ticks >= SLOW_TICKS;
         self.led_ticks = REPORT_DELAY_TICKS.min(self.led_ticks + 1);
 
-        // A leader that is starved of CPU runs fewer ticks, so a late tick counts as up to three.
-        // The cap keeps a single long pause from counting as many ticks.
+        // A leader that is starved of CPU runs fewer ticks, and would take too long to hand over.
+        // So a late tick counts as several ticks. It counts as at most three, so that a single long
+        // pause doesn't cause a handover.
         let elapsed_ticks = 1
             + ((self.pace.lag_ms + times.succession_tick_ms() / 2) / times.succession_tick_ms().max(1))
                 .min(2);
@@ -316,8 +334,8 @@ impl Succession {
         }
 
         let slow_ticks = SLOW_TICKS << self.slow_damping.doublings;
-        // A leader without a learner answers no client, so flapping would cost nothing, and the
-        // wait is short.
+        // A leader without a learner hands over after a short, fixed wait. It can't answer any
+        // client, so even a needless handover does no harm.
         let unfit_ticks = if handicap == Handicap::NoLearner { REPORT_DELAY_TICKS } else { slow_ticks };
 
         let overdue_ms = times.step_down_ms.min(times.patience_ms()) + 4 * own.usual_ms;
@@ -361,14 +379,14 @@ fn is_far_slower(delay_ms: u64, other_ms: u64, times: Timeouts) -> bool {
 }
 
 /// The longest round trip that doesn't count as delayed. `usual_ms` is the shortest round trip that
-/// was measured, so half of it is added for jitter.
+/// was measured, so normal jitter is allowed for by adding 50 %.
 fn with_jitter(usual_ms: u64) -> u64 {
     usual_ms.saturating_add(usual_ms / 2)
 }
 
-/// How long a write may take at a proposer with this fitness. The reported delay excludes jitter,
-/// so the jitter is added here. Otherwise a distant proposer would seem faster than it is, and
-/// cause a useless handover (I27).
+/// How long a write may take at a proposer with this fitness: its usual round trip, the allowance
+/// for jitter, and its delay. The reported delay leaves out that allowance. Without it, a distant
+/// proposer would seem faster than it is, and cause a useless handover.
 fn total_ms(fitness: &Fitness) -> u64 {
     with_jitter(fitness.usual_ms).saturating_add(fitness.delay_ms)
 }

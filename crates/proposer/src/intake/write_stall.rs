@@ -1,16 +1,20 @@
-//! Keeps a write stall from expiring leases whose holders are trying to renew them (D24). In a
-//! write stall, the leader still sends heartbeats, but gets no quorum of votes.
+//! Keeps leases from expiring during a *write stall*, in which the leader still sends heartbeats,
+//! but gets no quorum of votes. Lease holders can't renew during a stall.
 //!
-//! Learners count time against leases while they receive heartbeats, and a leader without a quorum
-//! steps down only after one or two election timeouts. The leader therefore reports a stall to the
-//! learners, which stop counting.
+//! Learners count down the leases for as long as they receive heartbeats, and a leader without a
+//! quorum steps down only after one or two election timeouts. So the leader reports a stall to the
+//! learners, which then stop counting.
 //!
-//! If the disks are known to be slow, a stall is reported later, because otherwise abandoned leases
-//! would never expire. A lease may then run out of time, and the leader may step down and refuse
-//! the queued renewal. On slow disks, expiries are therefore dropped for a short time whenever a
-//! leadership begins or resumes, so that the holders can retry first. An election may also lose
-//! renewals that were in flight, without a refusal. Expiries are then dropped until the holders
-//! have had time to resend them.
+//! That isn't enough if the disks are known to be slow. The leader then waits longer before it
+//! reports a stall. Otherwise every slow sync would stop the countdown, and abandoned leases would
+//! never expire. But a lease may run out during that wait. So on slow disks, the leader also drops
+//! the commands that expire leases, in two periods:
+//!
+//! - For a second after a leadership begins or resumes. A leader that steps down refuses its queued
+//!   renewals, and their holders need time to retry.
+//! - For at least two seconds after an election, unless it was a handover. Renewals that were in
+//!   flight may have been lost without a refusal, and their holders resend them only after a
+//!   timeout.
 
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{Ballot, Control, Slot};
@@ -19,18 +23,20 @@ use crate::leader::Leader;
 use crate::subscribers::Subscribers;
 use crate::timer::Out;
 
-/// How much longer than usual a slot must wait for its votes to count as a stall.
+/// Writes count as stalled once a slot has waited this much longer than usual for its votes.
 const STALL_MS: u64 = 400;
 /// The time that a lease holder is given to retry a refused renewal.
 const RETRY_MS: u64 = 1_000;
-/// The time that a holder has to repeat a lost renewal, without round trips and slow syncs. A
-/// client times out after at most 1.25 s, and must then find the new leader.
+/// The time that a lease holder is given to resend a lost renewal. A client times out after at most
+/// 1.25 s, and must then find the new leader. The time for round trips and slow syncs is added to
+/// this.
 const RESEND_MS: u64 = 2_000;
-/// The round trips that are added to `RESEND_MS`: five in the client's timeout, and one to resend.
+/// The number of round trips that are added to `RESEND_MS`. A client's timeout includes five, and
+/// resending takes one more.
 const RESEND_ROUND_TRIPS: u64 = 6;
 
-/// The stall detection and expiry delays of a leader. Time is counted in the leader's periodic
-/// quorum checks.
+/// Detects write stalls, and tracks for how long the leader must drop lease expiries. Time advances
+/// only at the leader's periodic quorum checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct WriteStall {
     /// The time since this leadership began or resumed.
@@ -39,7 +45,7 @@ pub(crate) struct WriteStall {
     waiting: Option<Slot>,
     /// The time for which `waiting` has been unchanged.
     waited_ms: u64,
-    /// How much longer expiries wait for the renewals that the election may have lost.
+    /// The remaining time for which lease expiries are dropped after an election.
     resend_wait_ms: u64,
     /// The ballot with which this proposer is taking over in a handover.
     handover: Option<Ballot>,
@@ -51,11 +57,13 @@ impl WriteStall {
         self.handover = Some(ballot);
     }
 
-    /// Starts the wait for lost renewals, if disks are slow (I27). Its length is fixed here, as the
-    /// clients' timeouts were when they sent the renewals, so it holds even if the disks recover.
+    /// Handles this proposer's election. If the disks are slow, it starts the period in which
+    /// holders can resend lost renewals. The period keeps its length even if the disks become fast
+    /// again, because the clients' timeouts were set while the disks were slow.
     pub(crate) fn on_elected(&mut self, ballot: Ballot, times: Timeouts) {
-        // In a handover, the previous leader finishes its slots in flight. Waiting anyway would let
-        // frequent handovers keep abandoned leases alive.
+        // A handover needs no such period, because the previous leader finishes its slots in
+        // flight, and so loses no renewal. With the period, frequent handovers would keep abandoned
+        // leases alive.
         let is_handover = self.handover.take() == Some(ballot);
 
         let disk_delay_ms = times.disk_delay_ms();
@@ -63,8 +71,8 @@ impl WriteStall {
         self.resend_wait_ms = if disk_delay_ms > 0 && !is_handover { resend_ms } else { 0 };
     }
 
-    /// Resets the state when the leader stops accepting proposals. The wait for lost renewals
-    /// continues if the leadership resumes.
+    /// Resets the state when the leader stops accepting proposals. Only `resend_wait_ms` is kept,
+    /// so that the period after the election continues if this leadership resumes.
     pub(crate) fn on_interrupted(&mut self) {
         *self = WriteStall { resend_wait_ms: self.resend_wait_ms, ..WriteStall::default() };
     }
@@ -80,7 +88,7 @@ impl WriteStall {
         self.led_ms += leader.check_ms();
         self.resend_wait_ms = self.resend_wait_ms.saturating_sub(leader.check_ms());
 
-        // The transfer of a large value over a slow link is no stall, although no slot is chosen.
+        // Waiting for a large value to cross a slow link doesn't count as a stall.
         let chosen = leader.pipeline.chosen();
         let waiting = (leader.pipeline.in_flight() > 0 && !leader.awaits_transfer()).then(|| chosen.next());
         self.waited_ms = if waiting == self.waiting { self.waited_ms + leader.check_ms() } else { 0 };
@@ -93,7 +101,8 @@ impl WriteStall {
         }
     }
 
-    /// Whether holders may still be repeating renewals that were refused or lost during a stall.
+    /// Whether lease expiries must be dropped, because holders may still be repeating renewals that
+    /// were refused or lost.
     pub(crate) fn awaits_retries(&self, times: Timeouts) -> bool {
         self.resend_wait_ms > 0 || (self.led_ms < RETRY_MS && times.disk_delay_ms() > 0)
     }

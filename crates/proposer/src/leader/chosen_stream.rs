@@ -1,9 +1,10 @@
 //! The chosen stream: tracks which chosen values the leader has sent to the learners.
 //!
-//! The stream has two cursors. Learners with waiting clients get each value at once. The other
-//! learners, called *late* learners, get many values in one message, after at most `thrifty_ms`
-//! ([`crate::subscribers`] explains why). Both cursors advance in slot order, and never pass the
-//! chosen prefix, because learners must apply only chosen values, in order (S6, S7).
+//! The stream has two cursors, one for each kind of learner. Learners with waiting clients get each
+//! value at once. The other learners, called *late* learners, get many values in one message, after
+//! at most `thrifty_ms` ([`crate::subscribers`] explains why). Both cursors advance in slot order,
+//! and never pass the chosen prefix, because learners must apply only chosen values, in order
+//! (rules S6 and S7 of the specification).
 
 use synod_protocol::Slot;
 use synod_protocol::message::{Chosen, ToLearner};
@@ -48,14 +49,14 @@ impl ChosenStream {
         (first <= chosen).then_some(first)
     }
 
-    /// Sends newly chosen values to the learners that want them at once, and counts their bytes for
-    /// the other learners.
+    /// Sends newly chosen values to the learners that want them at once. For the other learners,
+    /// only adds up the bytes that they haven't been sent.
     pub(super) fn publish(&mut self, chosen: Chosen, subscribers: &mut Subscribers, effects: &mut Out) {
         let bytes: u64 = chosen.values.iter().map(|value| value.len() as u64).sum();
         self.late_bytes += bytes;
         subscribers.withhold(bytes);
 
-        // The last learner gets the message itself, which saves a copy.
+        // Clone the message for every learner but the last, which gets the original.
         let mut learners = subscribers.at_once();
         let Some(mut learner) = learners.next() else { return };
         for next in learners {
@@ -65,7 +66,7 @@ impl ChosenStream {
         effects.send(learner, ToLearner::Chosen(chosen));
     }
 
-    /// Whether the late learners' batch should be sent without waiting for the flush timer.
+    /// Whether the values for the late learners should be sent now, rather than after `thrifty_ms`.
     pub(super) fn is_late_batch_due(&self, subscribers: &Subscribers, tuning: &Tuning) -> bool {
         tuning.thrifty_ms == 0
             || self.late_bytes >= tuning.thrifty_flush_bytes()

@@ -1,17 +1,18 @@
 //! Healing (follower catch-up): the leader brings acceptors that missed slots up to its chosen
 //! prefix, with ordinary Accepts in its own ballot.
 //!
-//! A chosen value is always safe to propose, so healing needs no safety rule of its own. The values
-//! come from the leader's memory, or are fetched from a *holder*: another acceptor whose held
-//! prefix includes the slot.
+//! A chosen value is always safe to propose again, so healing can't violate safety. The values come
+//! from the leader's memory, or are fetched from a *holder*: another acceptor whose held prefix
+//! includes the slot.
 //!
-//! Healing runs in ticks of `heal_ms`, and is rate-limited to keep queues bounded (I14). Each
-//! acceptor has one batch in flight at a time, and is sent at most `heal_bytes` per tick. While a
-//! transfer on a low-bandwidth link is in progress, [`flow`] determines what is sent instead.
+//! Healing runs once every `heal_ms`, which is called a *tick*. It is rate-limited to keep queues
+//! bounded: each acceptor has one batch of slots in flight at a time, and is sent at most
+//! `heal_bytes` per tick. Different rules apply during a *transfer*, which is a large message that
+//! is still arriving over a slow link. Those rules are in [`flow`].
 //!
-//! If no active acceptor holds a needed value, the leader must run Phase 1 again.
-//! [`Healing::missing_ticks`] returns for how long the value has been missing. This file is a pure
-//! state machine.
+//! If no reachable acceptor holds a needed value, the leader must run Phase 1 again.
+//! [`Healing::missing_ticks`] returns for how long the value has been missing. This file is a state
+//! machine without I/O.
 
 mod flow;
 mod unreadable;
@@ -26,32 +27,33 @@ use unreadable::Unreadable;
 
 /// The timeout of a batch doubles with each retry, up to this many times.
 const MAX_DOUBLINGS: u32 = 3;
-/// Timeouts are multiplied by this factor while a transfer is in progress. They aren't suspended
-/// altogether, because the transfer may consist of other messages.
+/// Timeouts are multiplied by this factor during a transfer, because the awaited message may still
+/// be in transit. They aren't suspended altogether, because that message may have been lost while
+/// other messages keep the transfer going.
 const TRANSFER_FACTOR: u64 = 256;
-/// The bytes that a slot counts towards a batch in addition to its value.
+/// The overhead per slot that is counted towards the size of a batch.
 const SLOT_OVERHEAD_BYTES: u64 = 64;
 
-/// The held prefixes of the leader's acceptors, and the messages in flight that extend them.
+/// The state of healing: the held prefix of each acceptor, and the batches and fetches in flight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Healing {
-    /// The held prefix that each acceptor has reported in this ballot. This duplicates the progress
-    /// tracker's value, because `Healing` is a public type that must work on its own.
+    /// The held prefix that each acceptor has reported in this ballot. `ProgressTracker` has the
+    /// same values, but `Healing` is a public type that must work on its own.
     held: BTreeMap<AcceptorId, Slot>,
     /// The last healing batch that was sent to each acceptor, and how often its timeout has
     /// doubled.
     in_flight: BTreeMap<AcceptorId, (Batch, u32)>,
-    /// The flow control of each acceptor to or from which a transfer is in progress.
+    /// The flow control state of each acceptor that has a transfer in progress.
     flows: BTreeMap<AcceptorId, Flow>,
-    /// Values fetched from an acceptor's held prefix, for slots that the leader has evicted.
+    /// Values that were fetched from a holder, because the leader had evicted them from its memory.
     fetched: BTreeMap<Slot, Value>,
     /// The unanswered Fetch: its first slot, the acceptor to which it was sent, and the tick at
     /// which it was sent.
     pending_fetch: Option<(Slot, AcceptorId, u64)>,
-    /// The announced prefix at each of the last two ticks, oldest first. Acceptors may not have had
-    /// time to reply to the newer one.
+    /// The announced prefix at each of the last two ticks, oldest first. Acceptors are healed only
+    /// up to the older prefix, because they may not have had time to confirm the newer one.
     announced: [Slot; 2],
-    /// The tick since which no active acceptor holds a needed slot.
+    /// If healing needs a slot that no reachable acceptor holds, the tick at which that began.
     missing_since: Option<u64>,
     unreadable: Unreadable,
     /// The number of ticks so far.
@@ -67,7 +69,7 @@ pub enum HealingAction {
     Fetch(AcceptorId, Slot, Slot),
 }
 
-/// The leader's state and limits, as far as one tick of healing needs them.
+/// The inputs that one tick of healing needs from the leader.
 #[derive(Clone, Copy)]
 pub struct HealingInput<'a> {
     /// Looks up a chosen value that the leader still has in memory.
@@ -149,9 +151,8 @@ impl Healing {
         }
     }
 
-    /// Stores fetched values, if they begin at the slot of the pending Fetch. A late reply from a
-    /// holder that was tried earlier is accepted too, because a chosen value (S6) is the same at
-    /// every holder.
+    /// Stores the values in a reply to the pending Fetch. The reply may also come from a holder
+    /// that was asked earlier and has timed out, because all holders have the same chosen values.
     pub fn on_fetched(&mut self, from: AcceptorId, fetched: Fetched) {
         let is_useful =
             |source| source == from || self.held_of(from) >= fetched.first && !fetched.values.is_empty();
@@ -164,8 +165,8 @@ impl Healing {
         self.fetched.extend(slots.zip(fetched.values));
     }
 
-    /// Runs one tick. Returns the messages for healing each acceptor in `reachable` that lacks
-    /// slots which were announced two ticks ago.
+    /// Runs one tick, and returns the messages to send. An acceptor in `reachable` is healed if it
+    /// still lacks slots that were announced as chosen two ticks ago.
     pub fn tick(&mut self, reachable: &[AcceptorId], input: HealingInput<'_>) -> Vec<HealingAction> {
         self.tick += 1;
         self.unreadable.begin_tick();
@@ -253,8 +254,8 @@ impl Healing {
         run
     }
 
-    /// Returns a Fetch for the values from `slot` on, unless no reachable acceptor holds that slot,
-    /// or an earlier Fetch for it is still within its timeout.
+    /// Returns a Fetch for the values from `slot` on. Returns `None` if no reachable acceptor holds
+    /// that slot, or if an earlier Fetch for it hasn't timed out yet.
     fn fetch(
         &mut self,
         slot: Slot,
@@ -305,7 +306,8 @@ impl Healing {
         self.unreadable.on_corruption(acceptor, last);
     }
 
-    /// The holders of a needed slot, if the last tick has found that none of them can read it.
+    /// The holders of a slot that healing needs, if the last tick found that none of them can read
+    /// it. Otherwise the set is empty.
     pub(super) fn failed_holders(&self) -> &BTreeSet<AcceptorId> {
         self.unreadable.failed_holders()
     }

@@ -1,9 +1,13 @@
 //! The leader's pipeline: it queues commands, batches them, limits the slots in flight, and picks
 //! the slots to retransmit.
 //!
-//! This file decides only when a value is proposed or sent again. Slots are assigned and votes are
-//! counted in `phase2.rs`, whose state this file can only read. The pipeline does no I/O: it
-//! returns the entries to send.
+//! This file decides only when a value is proposed or sent again. `phase2.rs` assigns the slots and
+//! counts the votes. The pipeline does no I/O: it returns the entries to send.
+//!
+//! The *window* is the limit on the slots and bytes in flight. To *open* a slot is to propose a
+//! value in it. A *resend round* is one interval of the leader's retransmission timer. Chosen
+//! values are *retained* in memory for a while, for the learners and acceptors that still need
+//! them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,7 +27,8 @@ use crate::election::safe_value::Inheritance;
 struct Queued {
     from: NodeId,
     tag: u64,
-    /// Whether this is the first piece of its proposal. If so, no piece of it has a slot yet.
+    /// Whether this is the first piece of its proposal (a large proposal is split into pieces).
+    /// While the first piece is queued, no command of the proposal has a slot.
     first: bool,
     commands: Value,
     count: u32,
@@ -34,7 +39,7 @@ struct Queued {
 /// The remaining capacity of the window and of the queue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WindowSpace {
-    /// The free slots, each counted as `batch_bytes`.
+    /// The number of free slots in the window, multiplied by `batch_bytes`.
     pub(crate) slot_bytes: u64,
     /// The bytes of commands that may still be sent.
     pub(crate) bytes: u64,
@@ -42,7 +47,7 @@ pub(crate) struct WindowSpace {
     pub(crate) queue_bytes: u64,
 }
 
-/// A leader's commands on their way from its queue, through the slots in flight, to chosen values.
+/// The leader's commands in their three stages: queued, in flight, and chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Pipeline {
     phase2: Phase2,
@@ -59,7 +64,7 @@ pub struct Pipeline {
     resend_round: u64,
     /// The bytes of the commands that got slots in this resend round.
     opened_bytes: u64,
-    /// The same for the previous round.
+    /// The value of `opened_bytes` at the end of the previous resend round.
     last_round_bytes: u64,
     /// The header of new batches.
     header: Option<BatchHeader>,
@@ -132,7 +137,8 @@ impl Pipeline {
         self.retained_bytes
     }
 
-    /// Panics unless the slots in flight are above the chosen prefix, and retained values in it.
+    /// Panics unless all slots in flight are above the chosen prefix, and all retained values are
+    /// within that prefix.
     pub(super) fn assert_invariants(&self) {
         let (chosen, next) = (self.chosen(), self.phase2.next_free());
         let first_in_flight = self.phase2.in_flight().first_key_value().map(|(slot, _)| *slot);
@@ -174,6 +180,7 @@ impl Pipeline {
         if self.queued_bytes + commands.len() as u64 > tuning.queue_bytes || self.is_backed_up() {
             return Err(busy(tuning));
         }
+
         let mut first = true;
         let mut push = |(commands, count): (Value, u32)| {
             self.queued_bytes += commands.len() as u64;
@@ -188,25 +195,28 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Whether the queued commands need more than two resend rounds at the last round's rate.
-    /// Clients retry unanswered commands, so such a queue would keep growing. A burst isn't a
-    /// backlog, so some command must have waited for a whole round. A round in which no command got
-    /// a slot is ignored, because its cause isn't overload.
+    /// Whether the queue drains so slowly that new proposals must be refused. Clients retry
+    /// unanswered commands, so such a queue would keep growing. All of these must be true:
+    ///
+    /// - Some command has waited for a whole resend round, so this is more than a short burst.
+    /// - Some commands got slots in the last round. If none did, the cause isn't overload.
+    /// - At the last round's rate, the queue would take more than two rounds to drain.
     fn is_backed_up(&self) -> bool {
         let waited = self.queue.front().is_some_and(|first| first.since + 2 <= self.resend_round);
         waited && self.last_round_bytes > 0 && self.queued_bytes > 2 * self.last_round_bytes
     }
 
-    /// Sets the header of new batches. Without a time, batches have no header.
+    /// Sets the header of new batches. If `time_us` is `None`, batches get no header.
     pub(crate) fn set_header(&mut self, time_us: Option<u64>, rules: BatchVersion) {
         self.header = time_us.map(|time_us| BatchHeader { time_us, rules });
     }
 
-    /// Opens slots while the window allows: first for the required values, then for batches of
-    /// queued commands. Returns the entries to send.
+    /// Opens slots while the window has space, and returns the entries to send. The values that
+    /// Phase 1 found and any pending no-ops come first, and then batches of queued commands.
     ///
-    /// The bytes in flight stay within the acceptors' free space. Otherwise each acceptor might
-    /// fill up with votes on other slots, and none would be chosen.
+    /// No slot is opened once the bytes in flight reach `free_bytes`, the acceptors' free disk
+    /// space. Otherwise the acceptors might fill their disks with votes on different slots, and no
+    /// slot would get a quorum.
     pub fn open_slots(&mut self, tuning: &Tuning, free_bytes: u64) -> Vec<Entry> {
         let mut entries = Vec::new();
         while self.is_window_open(tuning) && self.in_flight_bytes < free_bytes {
@@ -218,18 +228,20 @@ impl Pipeline {
         entries
     }
 
-    /// The Accept for entries that this pipeline has returned, or that are chosen.
+    /// Builds the Accept message for `entries`. Each entry must have been returned by this
+    /// pipeline, or be chosen.
     #[inline]
     pub(super) fn accept(&self, entries: Vec<Entry>, floor: Slot) -> Accept {
         self.phase2.accept(entries, floor)
     }
 
-    /// The space in the window that remains after the queued commands.
+    /// The space that will remain in the window once the queued commands have been proposed.
     pub(crate) fn free_space(&self, tuning: &Tuning) -> WindowSpace {
         let queue_bytes = tuning.queue_bytes.saturating_sub(self.queued_bytes);
         if !self.is_window_open(tuning) {
             return WindowSpace { slot_bytes: 0, bytes: 0, queue_bytes };
         }
+
         let slots = tuning.slots_in_flight() - self.in_flight() as u64;
         WindowSpace {
             slot_bytes: slots.saturating_mul(tuning.batch_bytes).saturating_sub(self.queued_bytes),
@@ -254,6 +266,7 @@ impl Pipeline {
 
     fn next_batch(&mut self, tuning: &Tuning) -> Option<Value> {
         self.queue.front()?;
+
         let (batch, mut commands, mut bytes) = (&mut self.parts, 0, 0);
         while let Some(queued) = self.queue.front() {
             commands += u64::from(queued.count);
@@ -265,6 +278,7 @@ impl Pipeline {
             self.opened_bytes += queued.commands.len() as u64;
             batch.extend(self.queue.pop_front().map(|queued| queued.commands));
         }
+
         let Some(header) = self.header else { return Some(command::join(std::mem::take(batch))) };
         let value = header.prepend_to(batch, &mut self.buffer);
         batch.clear();
@@ -274,7 +288,8 @@ impl Pipeline {
     /// Counts the votes in a reply of this ballot, and advances the chosen prefix if it can.
     pub fn count_votes(&mut self, voter: Voter, accepted: &Accepted, rosters: &Rosters) {
         if self.phase2.ballot().is_none() {
-            // This pipeline comes from `Pipeline::new`, whose caller checks the ballot.
+            // `Pipeline::new` doesn't know the ballot, and leaves that check to its caller. So
+            // replace the reply's ballot with the placeholder that `phase2` expects.
             self.phase2.count_votes(voter, &Accepted { ballot: Ballot::NONE, ..accepted.clone() });
         } else {
             self.phase2.count_votes(voter, accepted);
@@ -292,8 +307,9 @@ impl Pipeline {
         });
     }
 
-    /// Starts a resend round. Returns, for each acceptor, the slots that it hasn't voted on, that
-    /// aren't chosen, and that were sent before the previous round began.
+    /// Starts a new resend round, and returns the entries to retransmit to each acceptor. These are
+    /// the unchosen slots that the acceptor hasn't voted on. Slots that were sent during the round
+    /// that has just ended are left out.
     pub fn resend(&mut self, rosters: &Rosters) -> BTreeMap<AcceptorId, Vec<Entry>> {
         let round = self.resend_round;
         let resends = self.unanswered(rosters, |sent| sent != round);
@@ -302,12 +318,15 @@ impl Pipeline {
         resends
     }
 
-    /// For each acceptor, the slots that it hasn't voted on and that aren't chosen.
+    /// Returns all unchosen slots that each acceptor hasn't voted on, however recently they were
+    /// sent.
     pub fn resend_all(&mut self, rosters: &Rosters) -> BTreeMap<AcceptorId, Vec<Entry>> {
         self.unanswered(rosters, |_| true)
     }
 
-    /// `is_due` gets the resend round in which a slot was last sent.
+    /// Returns the unchosen slots that each acceptor hasn't voted on, and marks them as sent in
+    /// this round. A slot is included only if `is_due` is true for the resend round in which it was
+    /// last sent.
     fn unanswered(
         &mut self,
         rosters: &Rosters,
@@ -329,9 +348,11 @@ impl Pipeline {
         resends
     }
 
-    /// Fills the free slots up to `slot` with no-ops, because a read is waiting for that slot. An
-    /// earlier leader with a larger window may have left a vote beyond this leader's window. In
-    /// that case only the window is filled, and the learner asks again.
+    /// Fills the unused slots up to `slot` with no-ops, because a read is waiting for that slot to
+    /// be chosen.
+    ///
+    /// `slot` may lie beyond this leader's window, if an earlier leader with a larger window left a
+    /// vote there. In that case only the window is filled, and the learner asks again.
     pub fn settle(&mut self, slot: Slot, tuning: &Tuning) {
         self.phase2.fill_up_to(slot.min(self.chosen().plus(tuning.slots_in_flight())));
     }
@@ -341,8 +362,8 @@ impl Pipeline {
         self.phase2.chosen_values().get(&slot)
     }
 
-    /// The retained values from `first` on, without a gap, up to `max_bytes` (the last one may
-    /// exceed that).
+    /// The consecutive retained values from `first` on. Stops once their total size has reached
+    /// `max_bytes`, so the result may exceed that limit by one value.
     pub fn retained_run(&self, first: Slot, max_bytes: u64) -> Vec<Value> {
         let (mut run, mut bytes, mut next) = (Vec::new(), 0, first);
         for (slot, value) in self.phase2.chosen_values().range(first..) {
@@ -356,9 +377,10 @@ impl Pipeline {
         run
     }
 
-    /// Evicts the chosen values that all acceptors hold. When memory is short, also evicts those
-    /// that any active acceptor holds: the others can be healed from that acceptor, however far
-    /// they are behind.
+    /// Removes the chosen values up to `held_by_all` from memory, because all acceptors hold them.
+    /// When memory is short, also removes the values up to `held_by_any`, which at least one
+    /// responsive acceptor holds. If a lagging acceptor needs those values, the leader can fetch
+    /// them from there.
     pub fn evict(&mut self, held_by_all: Slot, held_by_any: Slot, tuning: &Tuning) {
         while let Some((&oldest, _)) = self.phase2.chosen_values().first_key_value() {
             let is_memory_short = self.retained_bytes > tuning.retained_bytes / 2;
@@ -376,7 +398,8 @@ impl Pipeline {
     }
 }
 
-/// Whether a disk that `acceptor` has in one of the rosters hasn't voted for the proposal.
+/// Whether `acceptor` has yet to vote for the proposal. If the two rosters of a reconfiguration
+/// name different disks for it, both disks must have voted.
 fn lacks_vote(proposal: &Proposal, acceptor: AcceptorId, rosters: &Rosters) -> bool {
     let mut disks = rosters.all().filter_map(|roster| roster.disks.get(&acceptor));
     disks.any(|disk| !proposal.voters.contains(&(acceptor, *disk)))

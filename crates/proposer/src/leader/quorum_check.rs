@@ -1,12 +1,15 @@
 //! The quorum check, like `CheckQuorum` in etcd-io/raft. A leader steps down when no Phase-2 quorum
-//! of acceptors has replied for a whole period. Such a leader can't serve any client, so another
-//! proposer should take over (I15: liveness). Code that uses [`crate::Leader`] without handovers
-//! can also make the leader step down after several periods without a learner.
+//! of acceptors has replied for a whole *period*. Such a leader can't serve any client, so another
+//! proposer should take over.
 //!
-//! The first period lasts an election timeout, and each later period lasts `step_down_ms`. The
-//! progress tracker records which acceptors have replied. A long period is divided into several
-//! *checks* (expiries of the timer), because the checks also drive the timeouts of a
-//! reconfiguration.
+//! The first period lasts an election timeout, and each later period lasts `step_down_ms`.
+//! `progress.rs` records which acceptors have replied. The timer fires several times during a long
+//! period, because it also drives the timeouts of a reconfiguration. Each firing is called a
+//! *check*.
+//!
+//! Optionally, a leader also steps down after several periods without a learner. Synod's own
+//! proposer doesn't use that option of [`crate::Leader`], because it hands over to a fitter
+//! proposer instead.
 
 use synod_protocol::role::Delay;
 use synod_protocol::transport::timeouts::Timeouts;
@@ -33,7 +36,7 @@ pub(super) struct QuorumCheck {
     checks_without_learner: u64,
     /// The length of the current period, in milliseconds. It is 0 until the first period starts.
     period_ms: u64,
-    /// The checks that remain in this period after the check whose timer is running.
+    /// The checks of this period for which the timer hasn't been set yet.
     checks_left: u64,
 }
 
@@ -60,7 +63,8 @@ impl QuorumCheck {
     }
 
     /// Starts the first period, if it hasn't begun. Restarts the current period if it is more than
-    /// twice as long as it should be, because it began while the network seemed far slower.
+    /// twice as long as a new period would be. That happens if it began while the network seemed
+    /// far slower.
     pub(super) fn on_heartbeat(&mut self, progress: &ProgressTracker, times: Timeouts, effects: &mut Out) {
         if self.period_ms == 0 || self.period_ms > 2 * period_ms(progress, times) {
             self.start_period(progress, times, effects);

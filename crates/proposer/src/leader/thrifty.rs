@@ -1,15 +1,15 @@
 //! Thrifty Accepts: the leader sends new slots to one Phase-2 quorum at once. The other acceptors,
 //! called *spares*, get the slots a little later, many in one message.
 //!
-//! A vote costs an acceptor a wake-up and a synced write, however small the value is. A slot is
-//! chosen once a quorum has voted on it, so the spares can avoid that cost for most slots. (The
-//! word "thrifty" is from Moraru et al., "There Is More Consensus in Egalitarian Parliaments",
-//! 2013.) Every slot is still sent to every acceptor, whether or not it is chosen by then.
+//! A vote costs an acceptor a wake-up and a synced write, however small the value is. A slot needs
+//! the votes of only one quorum, so the spares can wait, and vote on many slots with one write.
+//! Every slot is still sent to every acceptor, whether or not it is chosen by then. (The word
+//! "thrifty" is from Moraru et al., "There Is More Consensus in Egalitarian Parliaments", 2013.)
 //!
 //! If an acceptor of the quorum hangs, slots are delayed by `thrifty_ms` until a spare replaces
 //! that acceptor. An acceptor whose connection closes is replaced at once. This file determines
-//! only when an Accept is sent, so no safety rule depends on it. It is a pure state machine that
-//! returns what to send.
+//! only when an Accept is sent, so it can't violate safety. It does no I/O, and returns what to
+//! send.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +21,8 @@ use synod_protocol::{AcceptorId, Rosters, Slot};
 /// spares.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Thrifty {
-    /// All acceptors: first the quorum, then the other members, and then the acceptors that aren't
-    /// members.
+    /// All acceptors: first the quorum, then the other members, and then the acceptors that are
+    /// joining or leaving in a reconfiguration.
     order: Vec<AcceptorId>,
     /// The number of acceptors that are sent new slots at once.
     quorum_size: usize,
@@ -35,7 +35,7 @@ pub struct Thrifty {
     /// The entries that the spares haven't been sent yet.
     deferred: Vec<Entry>,
     deferred_bytes: u64,
-    /// The rounds of `thrifty_ms` since `Lag::expected` was last updated.
+    /// The number of calls of `next_round` since that function last updated the `lags`.
     rounds: u64,
     /// The chosen prefix that was sent with the latest entries.
     announced: Slot,
@@ -44,8 +44,8 @@ pub struct Thrifty {
 /// How well one acceptor keeps up with the slots that it is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Lag {
-    /// The slot on which the acceptor should have voted by now. This is usually the previous value
-    /// of `sent`.
+    /// The slot on which the acceptor should have voted by now. `next_round` sets it to the
+    /// previous value of `sent`.
     expected: Slot,
     /// The highest slot that had been proposed when `next_round` last updated this record.
     sent: Slot,
@@ -74,7 +74,7 @@ pub struct Deferred {
 
 impl Thrifty {
     /// The state before any slot is sent. `acceptors` lists the members, and any future or former
-    /// members. While votes count in two rosters, new slots are sent to all members at once.
+    /// members. If `rosters` includes a next roster, no member is a spare.
     pub fn new(
         rosters: &Rosters,
         acceptors: impl IntoIterator<Item = AcceptorId>,
@@ -142,9 +142,12 @@ impl Thrifty {
         }
     }
 
-    /// Marks an acceptor of the quorum as lagging if a spare has voted on a later slot, although
-    /// spares are sent each slot later. `next_round` misses such a slow acceptor if slots are so
-    /// rare that the acceptor catches up between them. Returns whether any acceptor was marked.
+    /// Marks an acceptor of the quorum as lagging if a spare has overtaken it, by voting on a
+    /// higher slot. Spares are sent each slot later, so that acceptor must be slow. Returns whether
+    /// any acceptor was marked.
+    ///
+    /// This is needed when writes are rare. A slow acceptor then catches up between two writes, so
+    /// `next_round` doesn't notice that it is slow.
     pub(crate) fn mark_overtaken(&mut self) -> bool {
         let spares = self.order[self.quorum_size..self.member_count].iter();
         let ahead = spares.filter_map(|spare| Some(self.lags.get(spare)?.voted)).max().unwrap_or_default();
@@ -158,8 +161,8 @@ impl Thrifty {
         has_marked
     }
 
-    /// Returns what to send to the spares. Spares that keep up replace lagging acceptors in the
-    /// quorum.
+    /// Removes and returns the entries to send to the spares. Also replaces each lagging acceptor
+    /// of the quorum with a spare that keeps up, if there is one.
     pub fn take_deferred(&mut self) -> Deferred {
         let spares = self.order[self.quorum_size..].to_vec();
         for index in 0..self.quorum_size {
@@ -169,7 +172,8 @@ impl Thrifty {
                 && let Some(spare) = candidates.find(|spare| !is_lagging(&self.order[*spare]))
             {
                 self.order.swap(index, spare);
-                // The replaced acceptor is the last to return to the quorum.
+                // Move the replaced acceptor behind the other spares, so that it is the last to be
+                // picked again.
                 self.order[spare..self.member_count].rotate_left(1);
             }
         }
@@ -178,9 +182,9 @@ impl Thrifty {
         Deferred { spares, entries: std::mem::take(&mut self.deferred), told: self.announced }
     }
 
-    /// Ends a round of `thrifty_ms`. Whenever the rounds add up to more than a round trip, this
-    /// raises the slot on which each acceptor is expected to have voted. An acceptor counts as
-    /// lagging until it has voted on that slot.
+    /// Records that another `thrifty_ms` have passed. Each time that these intervals add up to more
+    /// than a round trip, the expectation is raised: every acceptor should by now have voted on the
+    /// slots that were proposed before that round trip. An acceptor that hasn't counts as lagging.
     pub fn next_round(&mut self, tuning: &Tuning) {
         self.rounds += 1;
         if self.rounds * tuning.thrifty_ms <= tuning.times.round_trip_ms {

@@ -1,10 +1,11 @@
 //! The roll call of a reconfiguration. Before acceptors vote for the next roster, the leader checks
 //! with one round trip that a quorum of both rosters is reachable.
 //!
-//! After the first vote, every leader needs a quorum of both rosters until the vote is complete
-//! (M5). A leader notices the loss of a quorum only after an election timeout. If it began a vote
-//! during that time, the vote could never be completed. The roll call shortens this window to a
-//! round trip, as Raft's pre-vote does for an election. Safety doesn't depend on the roll call.
+//! Once an acceptor has voted for the next roster, every leader needs a quorum of both rosters
+//! until the reconfiguration is complete (rule M5 of the specification). So the vote must not begin
+//! if one of those quorums is down. But a leader normally notices a lost quorum only after an
+//! election timeout. The roll call shortens that risky period to one round trip. It protects
+//! availability, and safety doesn't depend on it.
 //!
 //! The roll call uses the pre-vote's `Probe` message. A reply repeats the probe's number, so
 //! replies to earlier probes don't count.

@@ -1,11 +1,11 @@
 //! The leader's floor (the first slot that acceptors must keep), and the floors that acceptors
-//! report with their votes. The floor may only pass slots that are chosen and synced by enough
-//! learners (S11).
+//! report with their votes.
 //!
-//! The leader adopts an acceptor's floor, but only up to the end of its own chosen prefix. If the
-//! acceptor's floor stays above that prefix, the acceptor has dropped slots that were chosen under
-//! other leaders, and will never vote on them again. The proposer then runs Phase 1 again, this
-//! time knowing that those slots are chosen.
+//! An acceptor may have received a higher floor from another leader. This leader adopts that floor,
+//! but only up to the end of its own chosen prefix. If the acceptor's floor stays above that
+//! prefix, this leader is *stalled*: it waits for votes on slots that were chosen under another
+//! leader, and that the acceptor has dropped. Those votes will never come. The proposer then runs
+//! Phase 1 again, this time knowing that those slots are chosen.
 
 use synod_protocol::Slot;
 
@@ -16,8 +16,8 @@ pub(super) struct Floor {
     slot: Slot,
     /// The highest floor that an acceptor has reported in this ballot.
     highest_reported: Slot,
-    /// Set while the chosen prefix is below a reported floor. Contains that prefix, and the ticks
-    /// of healing since it last advanced.
+    /// While this leader is stalled: its chosen prefix, and the number of calls of `tick_stalled`
+    /// since that prefix last advanced.
     stalled: Option<(Slot, u64)>,
 }
 
@@ -35,20 +35,20 @@ impl Floor {
         self.highest_reported
     }
 
-    /// Records an acceptor's floor, which is valid for all acceptors.
+    /// Records the floor that one acceptor has reported, and adopts it for all acceptors.
     pub(super) fn record(&mut self, reported: Slot, chosen: Slot) {
         self.highest_reported = self.highest_reported.max(reported);
         self.raise(self.slot, chosen);
     }
 
-    /// Raises the floor to at least `floor`. Also adopts the highest reported floor, as far as the
-    /// chosen prefix reaches.
+    /// Raises the floor to at least `floor`. Also raises it to the highest reported floor, but no
+    /// further than the end of the chosen prefix.
     pub(super) fn raise(&mut self, floor: Slot, chosen: Slot) {
         self.slot = self.slot.max(floor).max(self.highest_reported.min(chosen.next()));
     }
 
-    /// Counts a tick of healing. Returns for how many ticks the chosen prefix has been stalled
-    /// below a reported floor.
+    /// Counts one tick of the leader's healing timer. Returns for how many ticks this leader has
+    /// been stalled at the same chosen prefix, or 0 if it isn't stalled.
     pub(super) fn tick_stalled(&mut self, chosen: Slot) -> u64 {
         self.stalled = match self.stalled {
             _ if self.highest_reported <= chosen.next() => None,

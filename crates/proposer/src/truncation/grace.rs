@@ -1,6 +1,6 @@
-//! The grace periods of log truncation. Once enough learners have synced a slot, acceptors keep it
-//! for a grace period, for the learners that are disconnected or behind (S8, S11). A period isn't
-//! measured in time, but in the bytes by which the log has grown.
+//! The grace periods of log truncation. Once at least half of the learners have synced a slot,
+//! acceptors still keep it for a grace period, so that the other learners can catch up without a
+//! snapshot. A period isn't measured in time, but in the bytes by which the log has grown.
 
 use std::collections::VecDeque;
 
@@ -36,12 +36,13 @@ impl GracePeriods {
         self.runs.back().map_or(Slot::ZERO, |(slot, _)| *slot)
     }
 
-    /// The last slot during whose grace period the log has grown by at least `bytes`.
+    /// The highest slot for which the log has grown by at least `bytes` since its grace period
+    /// began.
     pub(super) fn last_older_than(&self, bytes: u64, chosen: Slot, tuning: &Tuning) -> Slot {
         let older = self.runs.iter().take_while(|(_, began)| self.grown_bytes - began >= bytes);
 
-        // The byte counts of earlier leaders are lost. But each slot takes at least `SLOT_BYTES`,
-        // so the number of later slots gives a lower bound of the growth.
+        // `grown_bytes` doesn't include the growth under earlier leaders. So also estimate the
+        // growth from the number of later slots, each of which takes at least `SLOT_BYTES`.
         let slots = bytes.saturating_add(tuning.checkpoint_bytes).div_ceil(SLOT_BYTES);
         older.map(|(slot, _)| *slot).fold(Slot(chosen.0.saturating_sub(slots)), Slot::max)
     }

@@ -1,12 +1,14 @@
 //! The slots that learners report as synced, and the highest floor of log truncation that these
-//! reports allow (S11: a slot is dropped only after enough learners have synced it).
+//! reports allow.
 //!
-//! A minority of the learners may lose their disks: (L - 1) / 2 of L learners, rounded down. So no
-//! slot is dropped before one more learner than that has synced it. For example, that is 2 of 3 or
-//! 4 learners, and 3 of 5. During a reconfiguration, this must be true in both rosters (M9).
+//! The data must survive if a minority of the learners lose their disks. So no slot is dropped
+//! before at least half of the learners have synced it (rule S11 of the specification). For
+//! example, that is 2 of 3 learners, 2 of 4, or 3 of 5. During a reconfiguration, this must be true
+//! in both rosters (rule M9).
 //!
-//! A learner in a snapshot transfer also *pins* slots, which are then kept for as long as that
-//! learner is connected. Observers (learners that aren't members) don't count.
+//! A learner that takes part in a snapshot transfer also *pins* the slots that follow the snapshot.
+//! Pinned slots are kept for as long as that learner is connected. The reports and pins of
+//! observers don't count.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +21,7 @@ pub struct LearnerReports {
     /// when its learner disconnects, because the slots stay synced. The slot decreases if the
     /// learner has lost its disk.
     synced: BTreeMap<LearnerId, Slot>,
-    /// For each learner in a snapshot transfer, the slot above which the transfer needs all slots.
+    /// For each learner that pins slots, the slot above which all slots must be kept.
     pinned: BTreeMap<LearnerId, Slot>,
 }
 
@@ -44,8 +46,7 @@ impl LearnerReports {
         roster.learners().filter(lacks).collect()
     }
 
-    /// The slot up to which enough learners of `roster` have synced: one more than may lose their
-    /// disks.
+    /// The highest slot that at least half of the learners of `roster` have synced.
     pub(crate) fn synced_by(&self, roster: &Roster) -> Slot {
         self.synced_among(roster, |_| true)
     }
@@ -64,7 +65,8 @@ impl LearnerReports {
         synced.get(needed - 1).copied().unwrap_or_default()
     }
 
-    /// The highest floor that S11 allows, given the current floor and the chosen prefix.
+    /// The highest floor that the synced and pinned slots allow. The result is at least the
+    /// `current` floor. It doesn't rise beyond the end of the `chosen` prefix.
     pub fn max_floor(&self, current: Slot, chosen: Slot, rosters: &Rosters) -> Slot {
         let enough = rosters.all().map(|roster| self.synced_by(roster)).min().unwrap_or_default();
         let counts = |id: &LearnerId| rosters.all().any(|roster| roster.contains(*id));

@@ -1,11 +1,15 @@
-//! Flow control for healing (catching up) an acceptor on a low-bandwidth link. It applies while a
-//! [transfer](synod_protocol::transport#transfers) to that acceptor is in progress.
+//! Flow control for healing (catching up) an acceptor on a low-bandwidth link. It applies during a
+//! [transfer](synod_protocol::transport#transfers), which means that a large message to or from
+//! that acceptor is still arriving.
 //!
-//! On such a link, an acceptor may lag only because its slots are still in transit. So the leader
-//! resends only the slots that are known to be lost: the slots that the acceptor lacked before the
-//! transfer began, and the slots that its votes have skipped. Batches are pipelined, and sized by
-//! the delivery rate as in BBR (Cardwell et al., 2016). This fills the link, while new slots wait
-//! behind only a short queue.
+//! On such a link, the acceptor may lag merely because its slots are still in transit. So the
+//! leader resends only the slots that are known to be lost. A slot is known to be lost if the
+//! acceptor has voted on a later slot, or if healing had already found it missing before the
+//! transfer began.
+//!
+//! Batches are pipelined, and sized by the delivery rate as in BBR (Cardwell et al., 2016). This
+//! fills the link, while new slots wait behind only a short queue. Time is counted in *ticks*, one
+//! for each run of healing.
 
 use std::collections::VecDeque;
 
@@ -33,8 +37,8 @@ pub(super) struct Batch {
 /// The flow control of one acceptor during one transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Flow {
-    /// Slots up to this one that the acceptor lacks are known to be lost. Later slots may still be
-    /// in transit.
+    /// If the acceptor lacks a slot up to this one, that slot is known to be lost. Later slots may
+    /// still be in transit.
     lost_upto: Slot,
     /// The highest slot that the acceptor has voted on during this transfer.
     voted: Slot,
@@ -48,8 +52,12 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    /// The state at the start of a transfer. If a healing `batch` is already in flight, the slots
-    /// up to `expected` that the acceptor lacks are known to be lost.
+    /// The state at the start of a transfer. `expected` is the prefix that the acceptor should hold
+    /// by now, and `batch` is the healing batch in flight, if any.
+    ///
+    /// A batch in flight means that the acceptor was being healed before the transfer began. The
+    /// transfer then doesn't explain its lag, so the slots that it lacks up to `expected` count as
+    /// lost.
     pub(super) fn new(batch: Option<Batch>, expected: Slot) -> Flow {
         let lost_upto = if batch.is_some() { expected } else { Slot::ZERO };
         Flow { lost_upto, batches: batch.into_iter().collect(), ..Flow::default() }
@@ -66,8 +74,9 @@ impl Flow {
         }
     }
 
-    /// Removes the batches that the held prefix `held` covers, and measures the delivery rate from
-    /// them. Abandons all batches if none has been delivered for `timeout_ticks`.
+    /// Removes the batches that have been delivered, according to the acceptor's held prefix
+    /// `held`, and measures the delivery rate from them. Abandons all batches if none has been
+    /// delivered for `timeout_ticks`.
     pub(super) fn on_tick(&mut self, held: Slot, tick: u64, timeout_ticks: u64) {
         let Some(oldest) = self.batches.front().copied() else { return };
         let ticks = (tick - oldest.tick.max(self.delivered_at)).max(1);

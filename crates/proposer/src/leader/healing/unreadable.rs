@@ -1,9 +1,13 @@
-//! Detects that healing needs a chosen value which is corrupt on all acceptors that hold it. The
-//! leader can then run Phase 1 again, to recover the value from the votes of the other acceptors.
+//! Detects that healing needs a chosen value which is corrupt on all of its *holders*, the
+//! acceptors whose held prefix includes the slot. The leader can then run Phase 1 again, to recover
+//! the value from the votes of the other acceptors.
 //!
-//! An acceptor doesn't answer a Fetch that begins with a corrupt vote. A missing reply alone may be
-//! due to a slow disk, and a report of corruption alone may concern another slot. So a value counts
-//! as unreadable at an acceptor only if both occur.
+//! A value counts as unreadable at an acceptor only if there are two signs of it:
+//!
+//! - The acceptor hasn't answered a Fetch that begins with this value. That is how it reacts to a
+//!   corrupt vote, but the cause could also be a slow disk.
+//! - The acceptor has reported corruption. But that report doesn't say exactly which slots are
+//!   affected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +16,9 @@ use synod_protocol::{AcceptorId, Slot};
 /// The evidence about which acceptors can't read which slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Unreadable {
-    /// The last slot of the corrupt segments that each acceptor has reported.
+    /// For each acceptor that has reported corruption, the highest slot that may be affected.
     corrupt_through: BTreeMap<AcceptorId, Slot>,
-    /// The first slot of the latest Fetch that each corrupt acceptor has left unanswered.
+    /// For each of those acceptors, the first slot of the latest Fetch that it hasn't answered.
     unanswered: BTreeMap<AcceptorId, Slot>,
     /// The holders of the slot that healing needs in this tick, if none of them can read it.
     /// Otherwise empty.
@@ -26,8 +30,8 @@ impl Unreadable {
         self.corrupt_through.insert(acceptor, last);
     }
 
-    /// Records that a Fetch from `slot` on has timed out, if the acceptor has reported corruption
-    /// that may include that slot.
+    /// Records that a Fetch beginning at `slot` has timed out. The timeout is ignored unless the
+    /// acceptor has reported corruption that may affect that slot.
     pub(super) fn on_timeout(&mut self, acceptor: AcceptorId, slot: Slot) {
         if self.corrupt_through.get(&acceptor).is_some_and(|last| slot <= *last) {
             self.unanswered.insert(acceptor, slot);
