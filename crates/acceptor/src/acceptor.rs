@@ -1,8 +1,11 @@
-//! The acceptor role: it routes each event to the Paxos rules in `voting.rs`, or to a component
-//! that only decides when things happen.
+//! The acceptor role. It passes each event either to the Paxos rules in `voting.rs`, or to a helper
+//! such as the failure detector. Only `Voting` can change the promise and the votes.
 //!
-//! This file batches replies, holds back votes that don't fit on the disk, and answers probes from
-//! the failure detector. It can read the promise and the votes, but only `Voting` can change them.
+//! This file combines the replies to Accepts, defers votes that don't fit on the disk yet, and
+//! answers the proposers' pre-vote probes. Events are handled in *batches*, and the records of one
+//! batch are written to the journal with a single sync.
+//!
+//! Ids such as S12 name the rules in `deploy/docs/specification.md`.
 
 use synod_protocol::membership::redundancy::CAUGHT_UP_SLOTS;
 use synod_protocol::membership::roster::RosterVersion;
@@ -31,7 +34,8 @@ use crate::timer::{Out, Timer};
 use crate::voting::{DiskLimits, PendingReply, RosterOutcome, Voting, check_ballot_owner};
 use crate::{chunks, disk_positions};
 
-/// Fires after a batch in which votes didn't fit, once the vote log has preallocated more space.
+/// The timer that retries the deferred votes. It fires after the current batch, by which time more
+/// space has been preallocated in the journal.
 const PREALLOCATED: NamedTimer = NamedTimer::new("preallocated");
 
 /// An acceptor.
@@ -40,14 +44,15 @@ pub struct Acceptor {
     config: Config,
     voting: Voting,
     detector: FailureDetector,
-    /// The reply to all Accepts of this batch, so that one message follows one sync.
+    /// The combined reply to the Accepts of this batch. It is sent as one message after the sync.
     reply: Option<PendingReply>,
-    /// The free space after the latest of those Accepts, in bytes. 0 while there is no reply.
+    /// The free disk space that `reply` will report, in bytes. 0 while there is no reply.
     reply_free_bytes: u64,
     /// The free space for votes on the disk.
     free_space: FreeSpace,
     /// The known corruption of the journal.
     corruption: Corruption,
+    /// Each proposer's latest probe, which is answered again whenever the answer changes.
     probes: StandingProbes,
 }
 
@@ -71,7 +76,8 @@ impl Acceptor {
         self.voting.durable()
     }
 
-    /// Reports that all records are on disk. Values that don't fit in the cache are then evicted.
+    /// Notifies the acceptor that all of its records are on disk. It then evicts the values that
+    /// don't fit in its cache.
     pub fn on_persisted(&mut self) {
         self.voting.evict(self.config.cache_bytes);
     }
@@ -117,16 +123,19 @@ impl Acceptor {
         if !self.voting.on_accept(accept, DiskLimits { reserve, is_full }, &mut self.reply, effects) {
             return;
         }
+
         self.reply_free_bytes = self.free_space.bytes();
         self.detector.on_leader_message(effects);
 
-        // The entries that didn't fit are handled again later, as if the network had delayed them.
+        // Defer the entries that didn't fit on the disk. They are handled again later, as if the
+        // network had delayed them.
         if !unfit.is_empty() && self.free_space.defer(Accept { ballot, chosen, floor, entries: unfit }) {
             effects.set_named_timer(PREALLOCATED, Delay::exactly(1));
         }
     }
 
-    /// Sends the pending reply before a higher ballot is handled. A reply covers only one ballot.
+    /// Sends the pending reply if `ballot` is higher than the promised ballot, because one reply
+    /// can't cover two ballots.
     fn flush_reply_below(&mut self, ballot: Ballot, effects: &mut Out) {
         if ballot > self.head().promised {
             self.flush_reply(effects);
@@ -136,7 +145,8 @@ impl Acceptor {
     fn flush_reply(&mut self, effects: &mut Out) {
         let Some(reply) = self.reply.take() else { return };
 
-        // Corrupt segments can be deleted once the leader has raised the floor above them.
+        // If the journal has corrupt segments, ask the leader to raise the floor above their slots,
+        // so that the segments can be deleted.
         let Accepted { ballot, floor, .. } = *reply.message();
         if self.corruption.last_slot >= floor.max(Slot::FIRST) {
             effects.send_control(ballot.proposer, Control::AskTruncation(self.corruption.last_slot));
@@ -168,12 +178,16 @@ impl Acceptor {
         let disk = self.head().disk().id;
         let news = self.head().rosters.if_newer_than(known);
         effects.send(from, ToProposer::ProbeReply { probe, promised, silent, disk, news });
-        // The leader can't report the congestion, as its message would wait behind the transfer.
+        // Tell the proposer if the leader's link is congested, so that it can offer itself as a
+        // faster leader. The leader can't tell it, because that message would be stuck in the same
+        // congestion.
         if answer.is_delayed {
             effects.send_control(from, Control::Delayed);
         }
     }
 
+    /// Answers the proposers' latest probes again if the answer has changed, for example because
+    /// the leader has fallen silent.
     fn answer_standing_probes(&mut self, effects: &mut Out) {
         self.detector.review_timer(effects);
         let answer = self.probe_answer();
@@ -190,8 +204,9 @@ impl Acceptor {
         Some(chunks::fetched(self.durable(), fetch, self.config.chunk_bytes))
     }
 
-    /// Records newer rosters. If they include a next roster, the caller must have checked that the
-    /// sender owns its ballot.
+    /// Records `received` if these rosters are newer than the known ones. If they include a next
+    /// roster, this is a vote. The caller must then have checked that the vote's ballot belongs to
+    /// the sender.
     fn record_rosters(&mut self, received: &Rosters, effects: &mut Out) {
         let outcome = self.voting.on_rosters(received, effects);
         if received.heir.is_some() && outcome != RosterOutcome::Refused {
@@ -203,7 +218,8 @@ impl Acceptor {
         }
     }
 
-    /// Stops the process if a reconfiguration has removed its disk (M10).
+    /// Stops the process if a reconfiguration has removed this acceptor's disk from the cluster
+    /// (rule M10).
     fn halt_if_removed(&self, effects: &mut Out) {
         if self.head().is_removed() {
             let (id, number) = (self.config.id, self.head().rosters.now.number);
@@ -215,7 +231,8 @@ impl Acceptor {
     }
 
     fn on_form(&mut self, from: ClientId, request: u64, step: FormStep, effects: &mut Out) {
-        // While this acceptor waited to be admitted, all members that it knows may have left.
+        // An acceptor that is waiting to join adopts the newer roster in a `Join` request. All
+        // members of the roster that it knew may have left in the meantime.
         if let FormStep::Join { cluster, rosters, .. } = &step
             && self.standing().cluster == Some(*cluster)
             && rosters.now.announces(self.config.id)
@@ -244,8 +261,9 @@ impl Acceptor {
         }
     }
 
-    /// Whether the disk belongs to a cluster. Until then, the acceptor must neither vote nor report
-    /// votes, because an empty disk may be the replacement of one that had votes (S12).
+    /// Whether the disk belongs to a cluster. Until it does, the acceptor must neither vote nor
+    /// report votes. An empty disk may have replaced a disk that had votes, and reporting "no
+    /// votes" could then lose a chosen value (rule S12).
     fn is_open(&self) -> bool {
         self.durable().cluster().is_some()
     }
@@ -348,8 +366,13 @@ impl Role for Acceptor {
         Ok(())
     }
 
-    /// Relays messages to proposers, which have no connections to each other. Also answers link
-    /// probes, and an operator's request for the votes.
+    /// Handles the messages that aren't part of Paxos:
+    ///
+    /// - It relays messages between proposers, which have no connections to each other.
+    /// - It confirms the padding with which a proposer measures its bandwidth.
+    /// - It forwards a learner's `Settle` request to the leader, for a learner that can't reach the
+    ///   leader itself.
+    /// - It answers an operator's request for the votes.
     fn on_control(
         &mut self,
         from: NodeId,
@@ -415,7 +438,8 @@ impl Role for Acceptor {
 
         if !up && peer == NodeId::Proposer(self.head().promised.proposer) {
             self.detector.on_leader_disconnect(effects);
-            // The leader's deferred Accepts would look like new heartbeats.
+            // Discard the deferred Accepts. Handling them later would make the disconnected leader
+            // seem alive.
             self.free_space.take_deferred();
         }
     }

@@ -1,7 +1,8 @@
-//! Replies that carry stored values, one chunk at a time.
+//! Builds the acceptor's replies that carry stored values. Each reply is limited in size, and is
+//! called a *chunk*.
 //!
-//! A value that was evicted from memory becomes a *hole* in the message. The hole is filled from
-//! the journal when the message is released.
+//! If a value was evicted from memory, the reply is built with a placeholder for it, called a
+//! *hole*. The value is read from the journal just before the reply is sent.
 
 use synod_protocol::message::{Address, Fetch, Fetched, Message, Promise, ToProposer};
 use synod_protocol::{ClientId, NodeId, Slot};
@@ -11,10 +12,12 @@ use crate::durable::{Durable, Head};
 /// The bytes that a slot adds to a chunk besides its value.
 pub(crate) const SLOT_OVERHEAD_BYTES: u64 = 64;
 
-/// The holes of a message: the index of each among the message's values, and its slot.
+/// The holes of a message. Each entry has the hole's index among the message's values, and the slot
+/// whose value belongs there.
 pub(crate) type Fills = Vec<(usize, Slot)>;
 
-/// An operator's client that has requested the votes. It gets them in the form of a promise.
+/// The address of an operator's client that has requested this acceptor's votes. The votes are sent
+/// to it in a `Promise` message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct VoteReader(pub(crate) ClientId);
 
@@ -45,6 +48,7 @@ pub(crate) fn fetched(durable: &Durable, fetch: Fetch, chunk_bytes: u64) -> (Fet
         }
         values.push(value);
     }
+
     let Head { held, floor, .. } = *durable.head();
     (Fetched { first: fetch.first, values, held, floor }, fills)
 }

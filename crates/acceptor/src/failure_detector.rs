@@ -1,28 +1,35 @@
-//! The acceptor's failure detector: is the leader of the promised ballot silent?
+//! The acceptor's failure detector, which determines whether the leader is silent. "The leader"
+//! here is the proposer of the ballot that this acceptor has promised.
 //!
-//! Proposers ask with probes, and campaign only if a quorum reports silence (the pre-vote). A wrong
-//! answer can cause or delay an election, but can't affect safety.
+//! Proposers ask for this with pre-vote probes, and campaign only if a quorum reports silence. A
+//! wrong answer can cause or delay an election, but can't affect safety.
 //!
-//! On a congested link, the leader's heartbeats wait behind its large messages. The leader
-//! therefore also counts as alive during a *transfer*, in which the bytes of a message keep
-//! arriving.
+//! On a congested link, the leader's heartbeats wait behind its large messages. So the leader also
+//! counts as alive during a *transfer*, in which the bytes of an incomplete message keep arriving.
+//! But the acceptor can't tell what that message is. On a very slow link, it may be a probe from a
+//! leader that has stepped down. `Leadership` keeps such probes from counting as heartbeats, which
+//! would block every election.
 
 use synod_protocol::role::Delay;
 use synod_protocol::{Ballot, ProposerId};
 
 use crate::timer::{Out, Timer};
 
-/// Whether a transfer from the proposer of the promised ballot shows that it still leads.
+/// The evidence that the leader still leads. It determines whether a transfer counts as a
+/// heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Leadership {
-    /// The proposer has sent a leader's message since it was last silent.
+    /// The leader has sent a Prepare, an Accept or a request for a roster vote since it was last
+    /// silent. Transfers count as heartbeats.
     Confirmed,
-    /// A transfer has since delivered a probe, so the proposer is holding a roll call or has
-    /// stepped down. Further transfers don't restart the timer, because they may all be probes.
+    /// A confirmed leader has sent a probe during a transfer. Either it has stepped down, or it is
+    /// checking its quorum before a reconfiguration. Further transfers don't restart the timer,
+    /// because they may all be probes.
     Doubted,
-    /// The proposer was silent, and only a transfer has ended that silence.
+    /// The leader was silent, and only a transfer has ended that silence. Transfers count as
+    /// heartbeats.
     Presumed,
-    /// A presumed leader has sent a probe, so it has stepped down.
+    /// A presumed leader has sent a probe, so it has stepped down. Transfers are ignored.
     Ended,
 }
 
@@ -30,10 +37,11 @@ enum Leadership {
 pub(crate) struct FailureDetector {
     /// Whether the leader has sent nothing for an election timeout, or its connection has closed.
     is_silent: bool,
-    /// The leader from which a transfer is in progress.
+    /// The leader, if a transfer to or from it is in progress.
     transfer_from: Option<ProposerId>,
     leadership: Leadership,
-    /// The current election timeout, in milliseconds. It follows the round-trip times.
+    /// The current election timeout, in milliseconds. It grows and shrinks with the measured
+    /// round-trip times.
     timeout_ms: u64,
     /// The duration to which the timer was last set, in milliseconds.
     timer_ms: u64,
@@ -68,7 +76,8 @@ impl FailureDetector {
         effects.set_timer(Timer::LeaderSilent, Delay::exactly(self.timer_ms));
     }
 
-    /// Restarts a timer that was set while the network seemed far slower.
+    /// Restarts the timer if it was set to more than twice the current timeout. That happens if the
+    /// network seemed far slower at the time.
     pub(crate) fn review_timer(&mut self, effects: &mut Out) {
         if !self.is_silent && self.timer_ms > 2 * self.timeout_ms {
             self.restart_timer(effects);
@@ -79,15 +88,16 @@ impl FailureDetector {
         self.is_silent = true;
     }
 
-    /// The acceptor has granted a Prepare, an Accept, or a request to vote for a roster.
+    /// Records that the leader is alive, because the acceptor has granted its Prepare, its Accept,
+    /// or its request to vote for a roster.
     pub(crate) fn on_leader_message(&mut self, effects: &mut Out) {
         self.leadership = Leadership::Confirmed;
         self.is_silent = false;
         self.restart_timer(effects);
     }
 
-    /// The proposer of the promised ballot has sent a probe. On a very slow link, a former leader's
-    /// probes arrive as a transfer. If they counted as heartbeats, no rival could be elected.
+    /// Handles a probe from the leader, which suggests that it has stepped down. The transfer that
+    /// carried the probe may have counted as a heartbeat, so this lowers the trust in transfers.
     pub(crate) fn on_leader_probe(&mut self, leader: ProposerId) {
         if self.leadership == Leadership::Presumed {
             self.leadership = Leadership::Ended;
@@ -98,15 +108,17 @@ impl FailureDetector {
         }
     }
 
-    /// The leader's process has exited or the network has failed, so the timeout needn't expire. If
-    /// the leader reconnects, its next message arrives before a quorum reports it silent.
+    /// Marks the leader as silent at once when its connection closes, because its process has
+    /// exited or the network has failed. If the leader reconnects promptly, its next message clears
+    /// the mark before an election can begin.
     pub(crate) fn on_leader_disconnect(&mut self, effects: &mut Out) {
         self.is_silent = true;
         effects.cancel_timer(Timer::LeaderSilent);
     }
 
-    /// A transfer to or from `peer` has made progress, or has ended. The transfer may be a leader's
-    /// Accept, or the promise for which a candidate is waiting.
+    /// Records that a transfer to or from `peer` has made progress, or has ended. Both directions
+    /// can show that the leader is alive: it may be sending a large Accept, or receiving this
+    /// acceptor's large promise.
     pub(crate) fn on_transfer(
         &mut self,
         peer: ProposerId,

@@ -4,7 +4,8 @@ use synod_protocol::role::Effects;
 
 use crate::record::Record;
 
-/// The effects of an acceptor: records for its journal, messages and timers.
+/// The outputs of an acceptor's event handlers: records for its journal, messages, and changes to
+/// its timers.
 pub(crate) type Out = Effects<Record, Timer>;
 
 /// An acceptor's timers.

@@ -6,9 +6,9 @@
 //! into a directory `DIR` if the file `DIR.harsh` exists when the directory is opened. The words in
 //! that file select the faults ([`DiskFaults`]), and are read again before each write.
 //!
-//! The process itself sees everything that it has written, as on any disk. Creating, renaming and
-//! removing files is buffered too, until the directory is synced. So after a kill, files have their
-//! old names. Torn writes are deliberately left out, because [`crate::memory`] simulates them.
+//! The process itself sees everything that it has written, as on any disk. The creation, renaming
+//! and removal of files are buffered too, until the directory is synced. So a kill also undoes
+//! those changes. Torn writes are deliberately left out, because [`crate::memory`] simulates them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use crate::{Capacity, Disk, DiskFile, Error, directory};
 
-/// Prefix of the temporary name of a file whose creation isn't synced.
+/// A new file has a temporary name with this prefix on the underlying disk, until the directory is
+/// synced.
 const UNSYNCED_PREFIX: &str = "held-";
 
 /// The faults that a [`FaultyDisk`] injects, in addition to losing unsynced data when the process
@@ -135,8 +136,8 @@ impl FaultyDisk<directory::Directory> {
 }
 
 impl<D: Disk> FaultyDisk<D> {
-    /// Wraps a disk. Removes the files whose creation an earlier process never synced, as a power
-    /// failure would.
+    /// Wraps a disk. Removes the files that an earlier process created without syncing the
+    /// directory, because a power failure would have lost them.
     fn over(mut disk: D, fault_source: FaultSource) -> Result<Self> {
         for name in disk.names()?.into_iter().filter(|name| name.starts_with(UNSYNCED_PREFIX)) {
             disk.remove(&name)?;
@@ -331,8 +332,8 @@ impl<F: DiskFile> DiskFile for FaultyFile<F> {
         if let Some(DiskFaults { lies, slow_ms, .. }) = self.faults(offset + bytes(parts))? {
             std::thread::sleep(Duration::from_millis(slow_ms));
             let has_buffered = self.unsynced.as_ref().is_some_and(|(writes, _)| !writes.lock().is_empty());
-            // If older writes are still buffered, buffer this write too. Otherwise the next sync
-            // would overwrite it with the older data.
+            // If older writes are still buffered, add this write to the buffer as well as writing
+            // it. Otherwise the next sync would flush the older writes over it.
             if lies || has_buffered {
                 self.buffer_write(offset, parts);
             }

@@ -3,8 +3,8 @@
 //!
 //! An error from the operating system never proves corruption. Only bytes that were actually read
 //! can prove it. A failed read changes nothing, so it is retried. After a failed write or sync, the
-//! content of the disk is unknown. So the process exits (S3: a failed sync is never retried), and
-//! its next start examines the disk.
+//! content of the disk is unknown. So the process exits instead of retrying (rule S3 of the
+//! specification), and examines the disk at its next start.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -44,8 +44,8 @@ impl ErrorClass {
     #[must_use]
     pub fn of_read(error: &io::Error) -> ErrorClass {
         use ErrorKind::{InvalidFilename, InvalidInput, IsADirectory, NotADirectory, PermissionDenied};
-        // An unmounted volume can cause these errors too, but usually they last until an operator
-        // acts.
+        // These errors usually last until an operator acts, so they aren't retried, even though a
+        // briefly unmounted volume can cause them too.
         let permanent = [PermissionDenied, NotADirectory, IsADirectory, InvalidFilename, InvalidInput];
         if is_missing(error) || permanent.contains(&error.kind()) {
             ErrorClass::Restart

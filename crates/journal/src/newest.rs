@@ -1,5 +1,5 @@
-//! Detects the loss of the journal's newest segment (I12: corruption is detected). The *mark* is an
-//! empty file whose name contains that segment's number.
+//! Detects the loss of the journal's newest segment file, with the help of a *mark*: an empty file
+//! whose name contains that segment's number.
 //!
 //! A segment's header shows which older segments must exist, but nothing in the older segments
 //! shows that a newer one exists. The mark is moved after a new segment is durable, and before any
@@ -49,9 +49,10 @@ pub(crate) fn advance<D: Disk>(disk: &mut D, marked: &mut Option<u64>, segment: 
     };
 
     match moved {
-        // Continue with an outdated mark if the disk is full: the segment already has its space,
-        // and using it may free more. A transient failure to create the first mark is tolerated
-        // too.
+        // Two failures are tolerated, because an outdated or absent mark only weakens the check:
+        // - The disk is full. The new segment is already allocated, and the journal must keep
+        //   working so that old segments can be deleted.
+        // - There is no mark yet, and creating one has failed with a transient error.
         Err(error) if is_full(&error) || marked.is_none() && is_transient(&error) => Ok(()),
         Err(error) => Err(Error::io("create", &name, error)),
         Ok(()) => {

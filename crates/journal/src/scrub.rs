@@ -1,9 +1,10 @@
-//! Scrubbing: verifies the checksums of a segment while the journal is in use (I12: corruption is
-//! detected).
+//! Scrubbing: verifies the checksums of a segment (one of the journal's files) while the journal is
+//! in use, to detect corruption early.
 //!
-//! Recovery has to infer where a segment's entries end, but a running journal knows where they end.
-//! So any missing or invalid entry before that position is corruption, and nothing after that
-//! position is read.
+//! A segment consists of a header and *entries*. An entry is a batch of records, or a *seal*, which
+//! marks the batches before it as completely written. After a crash, recovery has to infer where
+//! the entries end, but a running journal knows that. So the scrub treats any missing or invalid
+//! entry before that end as corruption, and reads nothing after it.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -11,18 +12,19 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::format::{Entry, HEAD_BYTES, HEADER_BYTES, Head, align, segment_name};
 
-/// The limit for the blob in a segment's header. Real blobs are far smaller. The limit keeps a
-/// corrupt length from exhausting memory.
+/// The maximum size of the blob (the data of the journal's user) in a segment's header. Real blobs
+/// are far smaller. The limit keeps a corrupt length from exhausting memory.
 const MAX_BLOB_BYTES: u64 = 16 << 20;
 
-/// Describes how far the entries of a segment that is still needed must reach.
+/// A segment to verify, and the point up to which its entries must be intact.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentExtent {
     pub(crate) segment: u64,
     /// The number of the batch that follows this segment's last batch.
     pub(crate) next_batch: u64,
-    /// For the active segment, the offset at which its entries end. The seals up to this offset
-    /// must be intact, because later batches are written after them. 0 for an older segment.
+    /// For the segment that is being written, the offset at which its entries end. 0 for an older
+    /// segment. With this offset, the scrub also verifies the seals after the last batch. They must
+    /// be intact, because later batches will be written after them.
     pub(crate) end_offset: u64,
 }
 

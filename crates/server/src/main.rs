@@ -125,7 +125,8 @@ impl Flags {
     /// it doesn't exist yet. Returns the lock on the cluster's directory. The `synod` command finds
     /// the cluster for as long as that lock is held.
     async fn use_local_cluster(&mut self) -> Result<File> {
-        // These flags suggest that the operator meant to pass a cluster file, and forgot it.
+        // Don't start a local cluster if one of these flags is set. They suggest that the operator
+        // meant to pass a cluster file, and forgot it.
         if self.selection.names_roles()
             || self.new_cluster
             || self.acceptor_dir.is_some()
@@ -143,7 +144,8 @@ impl Flags {
 
         let file = directory.join(local_cluster::FILE);
         if !file.exists() {
-            // Directories of roles, such as `a1`, also suggest a forgotten cluster file.
+            // Refuse too if the directory has subdirectories of roles, such as `a1`. They probably
+            // belong to a cluster whose file the operator forgot to pass.
             let mut names = directory.read_dir()?.flatten().map(|entry| entry.file_name());
             if names.any(|name| synod_operator::membership::parse_node(&name.to_string_lossy()).is_ok()) {
                 return Err(ClusterFileError::Unnamed.into());
@@ -157,8 +159,8 @@ impl Flags {
             );
             Cluster::parse(&text, &[]).map_err(Failure::configuration)?;
 
-            // Later starts reuse the file, so it must not contain ports that another cluster is
-            // using.
+            // Check that the ports are free before writing the file. Later starts reuse the file,
+            // so a port conflict would otherwise become permanent.
             let listen = self.selection.listen().unwrap_or(LOCAL_ADDRESS);
             composition::check_port(listen, "--listen").await?;
             for gateway in gateways.iter().filter(|gateway| !gateway.contains("://")) {
@@ -185,7 +187,8 @@ impl Flags {
         let (mut overrides, unknown) =
             synod_daemon::tuning_overrides(&self.set, &known, std::env::vars_os()).map_err(Failure::from)?;
         if let Some(value) = self.heal_after.clone().filter(|value| !value.is_empty()) {
-            // The value may come from the environment, so `--set` must take precedence over it.
+            // Insert this override first, so that `--set` takes precedence. The value may come from
+            // an environment variable, which must not beat a flag.
             let source_name = "--heal-after or SYNOD_HEAL_AFTER".into();
             overrides.insert(0, Override { source_name, key: FileSettings::HEAL_KEY.into(), value });
         }
@@ -222,7 +225,8 @@ impl Flags {
             synod_link::check_gateway_credentials(cluster)?;
         }
 
-        // Forming the cluster requires a client certificate if the cluster uses TLS.
+        // In a cluster with TLS, forming the cluster requires a client certificate. If this server
+        // has none, it leaves the formation to another server.
         let mut is_new_cluster = self.new_cluster;
         if is_new_cluster && let Err(error) = synod_link::certificate_expiry(cluster, ClientId(0).into()) {
             warn!(%error, "leaves it to a server with client.pem to form the cluster");

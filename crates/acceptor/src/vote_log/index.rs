@@ -1,9 +1,12 @@
-//! The index from each slot to the journal batch with its latest vote. Values are read back from
-//! there, and batches without such a vote can be dropped.
+//! An index of the acceptor's journal. It maps each slot to the journal batch that contains the
+//! slot's latest vote. A *batch* is a group of records that were written together.
 //!
-//! Follows the same records as [`crate::durable::Durable`], in the same order, once they are on
-//! disk. Upholds S11 in the journal: a batch is kept as long as it holds the latest vote for a slot
-//! that isn't below the floor.
+//! The index has two uses. It finds the values that were evicted from memory, and it determines
+//! which batches can be dropped. A batch is kept as long as it has the latest vote for a slot at or
+//! above the floor (rule S11 of the specification).
+//!
+//! The index is updated with each record once that record is on disk. So it sees the same records
+//! as [`crate::durable::Durable`], in the same order.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +18,8 @@ use crate::record::Record;
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     locations: BTreeMap<Slot, BatchLocation>,
-    /// How many slots have their latest vote in each batch; batches without any are absent.
+    /// For each batch number, the number of slots whose latest vote is in that batch. Batches with
+    /// a count of zero are removed.
     needed: BTreeMap<u64, u64>,
     floor: Slot,
 }
@@ -26,7 +30,7 @@ impl Index {
         Index { floor, ..Index::default() }
     }
 
-    /// A record is on disk, in the batch at `location`.
+    /// Updates the index with a record that was written in the batch at `location`.
     pub(crate) fn apply(&mut self, record: &Record, location: BatchLocation) {
         match record {
             Record::Voted { entries, .. } => {
@@ -59,7 +63,7 @@ impl Index {
         }
     }
 
-    /// Recovery has written a batch again, at this location.
+    /// Updates the location of a batch that recovery has copied to a new place in the journal.
     pub(crate) fn moved(&mut self, location: BatchLocation) {
         self.locations
             .values_mut()

@@ -1,9 +1,15 @@
-//! Repairs a corrupt journal while the acceptor runs, by having log truncation drop the segment.
+//! Repairs a corrupt journal while the acceptor runs. The repair consists of waiting until log
+//! truncation has dropped the corrupt segment (one of the journal's files).
 //!
-//! The acceptor has everything in memory except the values of older votes. It can do without those
-//! of its held prefix: they are chosen, and no promise contains them. Any other vote may decide a
-//! Phase 1, so its corruption stops the acceptor (S4). Alagappan et al. make the same distinction
-//! between committed and uncommitted entries ("Protocol-Aware Recovery", 2018).
+//! A running acceptor reads its journal only for the values of older votes, because it has
+//! everything else in memory. What happens if such a value is corrupt depends on its slot:
+//!
+//! - In the held prefix, the acceptor can do without the value. The slot is chosen, and promises
+//!   don't include its vote.
+//! - Above the held prefix, a future Phase 1 may depend on the vote. So the acceptor stops.
+//!
+//! Alagappan et al. make the same distinction between committed and uncommitted entries
+//! ("Protocol-Aware Recovery", 2018).
 
 use std::collections::BTreeSet;
 
@@ -19,11 +25,13 @@ use crate::corruption::Corruption;
 
 #[derive(Debug, Default)]
 pub(super) struct Repair {
-    /// The newest corrupt segment. Older ones are dropped before it.
+    /// The newest corrupt segment. Segments are dropped oldest first, so the repair is complete
+    /// once this one is dropped.
     segment: u64,
-    /// The closed segment whose last slot the role knows.
+    /// The corrupt segment whose highest slot the `Acceptor` has been told. This is set only once
+    /// the segment is closed, because that slot can rise until then.
     announced: Option<u64>,
-    /// The unreadable votes that the role doesn't know about yet.
+    /// The slots with unreadable votes that the `Acceptor` hasn't been told about yet.
     unreadable: BTreeSet<Slot>,
     /// Whether a vote above the held prefix is corrupt.
     has_lost_vote: bool,
@@ -35,10 +43,11 @@ impl Repair {
     }
 }
 
-/// Whether this error of a read shows that the data is lost, as opposed to unavailable.
+/// Whether this read error shows that the data is lost, rather than temporarily unavailable.
 pub(super) fn is_corruption(error: &VoteLogError) -> bool {
     match error {
-        // This process has read or written the segment, so an unknown format is a flipped bit.
+        // An unknown format is corruption too, because this process has already read or written the
+        // segment in a format that it knows.
         VoteLogError::Journal(Error::Damaged { .. } | Error::Format { .. }) => true,
         VoteLogError::Journal(Error::Io { action: "read", source, .. }) => is_missing(source),
         _ => false,
@@ -62,7 +71,8 @@ impl<D: Disk> VoteLog<D> {
         repair
     }
 
-    /// A scrub has found `segment` corrupt. Fails if that has hit a vote above the held prefix.
+    /// Begins a repair, because a scrub (a background check) has found `segment` corrupt. Fails if
+    /// a vote above the held prefix is affected.
     pub(super) fn on_corrupt_segment(&mut self, segment: u64) -> Result<(), VoteLogError> {
         self.begin_repair(segment);
         self.last_read = None;
@@ -88,10 +98,13 @@ impl<D: Disk> VoteLog<D> {
 
         if slot > self.head.held {
             self.begin_repair(location.segment()).has_lost_vote = true;
-            // Recovery would take a corrupt last batch for a torn write, and forget its votes. The
-            // process ends in any case, with the first error.
+            // Close the segment, or else seal it, which marks its batches as completely written.
+            // Otherwise a restart would mistake a corrupt last batch for a torn write, and silently
+            // forget its votes. Errors are ignored here, because the process exits with the read
+            // error anyway.
             let _ = self.retire(location.segment()).or_else(|_| self.journal.seal().map(|()| false));
-            // The same failure in this call makes the journal refuse all further writes.
+            // Repeat the failed read with `Journal::read`. A failure there makes the journal refuse
+            // all further writes.
             let _ = self.journal.read(location);
             return;
         }
@@ -106,7 +119,9 @@ impl<D: Disk> VoteLog<D> {
         self.journal.retire(segment, || encode_head(through, &self.head))
     }
 
-    /// Does what is possible after a batch, and tells the role what remains.
+    /// Tries to finish the repair, by dropping the corrupt segment. If that isn't possible yet,
+    /// tells the `Acceptor` which votes are unreadable, and up to which slot the log must be
+    /// truncated.
     #[cold]
     pub(super) fn continue_repair(&mut self, acceptor: &mut Acceptor) -> Result<(), VoteLogError> {
         let Some(mut repair) = self.repair.take() else { return Ok(()) };
@@ -125,7 +140,8 @@ impl<D: Disk> VoteLog<D> {
             return Ok(());
         }
 
-        // A full disk can keep the segment active, so that it still gains votes.
+        // On a full disk, the corrupt segment may stay in use and gain more votes. So its highest
+        // slot is looked up again each time, until the segment is closed.
         known.unreadable.append(&mut repair.unreadable);
         if repair.announced != Some(repair.segment) {
             known.last_slot = self.index.slots_through(repair.segment).next().unwrap_or_default();

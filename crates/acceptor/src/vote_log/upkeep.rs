@@ -1,4 +1,6 @@
-//! The vote log's background work, which the event loop runs between two batches.
+//! The background work of the vote log (the acceptor's write-ahead log): preallocating space,
+//! checking for corruption, and repairing it. The event loop calls these hooks between two batches
+//! of events.
 
 use synod_journal::{Disk, SegmentExtent};
 use synod_process::Maintenance;
@@ -10,7 +12,7 @@ use super::{VoteLog, VoteLogError};
 use crate::acceptor::Acceptor;
 use crate::free_space::Space;
 
-/// With less space than this, a few ordinary writes fill the journal.
+/// With less space than this, a few ordinary writes would fill the journal.
 const MIN_SPACE_BYTES: u64 = 64 << 10;
 
 impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
@@ -26,7 +28,8 @@ impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
     }
 
     fn on_pause(&mut self, acceptor: &mut Acceptor) -> Result<bool, VoteLogError> {
-        // Votes wait for the space that this may find.
+        // Syncs are slow, so background work is normally put off. But on a full disk, do it anyway:
+        // it may free the space that new votes need.
         if self.full {
             return self.on_idle(acceptor);
         }
@@ -44,7 +47,8 @@ impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
     }
 
     fn is_exhausted(&self) -> bool {
-        // With a spare segment ready, the journal hasn't yet asked the disk for the space it lacks.
+        // `full` alone isn't enough. It is set only when preallocating a segment fails, and that
+        // isn't attempted while the next segment is ready. So check the disk's free space too.
         let cannot_grow = self.full || self.journal.growth_bytes() < self.options.segment_bytes;
         cannot_grow
             && matches!(

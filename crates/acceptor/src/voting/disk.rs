@@ -1,8 +1,9 @@
-//! The changes to an acceptor's state that concern its disk, and leave its promise and votes alone.
+//! The changes to an acceptor's state that concern its disk, rather than its promise or its votes.
 //!
-//! An acceptor records the cluster that its disk belongs to, and the positions that the other disks
-//! have reached. These records ensure that a disk which has lost votes isn't counted (S12).
-//! `formation.rs` and `disk_positions.rs` decide what to record.
+//! An acceptor records the cluster that its disk belongs to, and the positions that the other
+//! acceptors' disks have reached. With these records, the cluster can recognize a disk that was
+//! emptied or rolled back, and ignore it (rule S12 of the specification). `formation.rs` and
+//! `disk_positions.rs` decide what to record.
 
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::FormStep;
@@ -29,7 +30,7 @@ impl Voting {
     }
 
     /// Records the disk positions that the proposer of `ballot` has sent. Stops the process if they
-    /// show that its own disk was rolled back.
+    /// show that this acceptor's disk was rolled back.
     pub(crate) fn on_positions<T>(
         &mut self,
         ballot: Ballot,
@@ -49,7 +50,8 @@ impl Voting {
             }
         };
 
-        // The last space on a full disk is reserved for promises and floors.
+        // Don't record the positions on a full disk, because its last space is reserved for
+        // promises and floors.
         if let Some(positions) = positions
             && !is_disk_full
         {
@@ -57,13 +59,14 @@ impl Voting {
         }
     }
 
-    /// From cluster version 3 on, the reported position includes the last vote.
+    /// Handles a new cluster version. Below version 3, the acceptor rounds down the disk position
+    /// that it reports. From version 3 on, the reported position always covers its last vote.
     pub(crate) fn on_cluster_version(&mut self, version: ClusterVersion) {
         self.position.on_cluster_version(version, self.durable.head());
     }
 
-    /// Evicts values from memory until at most `max_bytes` are left. The votes remain, so all
-    /// records must be on disk.
+    /// Evicts the values of votes from memory until at most `max_bytes` are left. Call this only
+    /// when all records are on disk, because evicted values are read back from there.
     pub(crate) fn evict(&mut self, max_bytes: u64) {
         self.durable.evict(max_bytes);
     }

@@ -1,8 +1,8 @@
 //! The acceptor's rules for reconfiguration and log truncation, which extend those of `voting.rs`.
 //!
-//! An acceptor votes for the next roster as it votes for a value (M2): it refuses a ballot below
-//! its promise, and votes for only one roster in a ballot. The leader's `reconfig.rs` and
-//! `truncation.rs` describe both protocols in full.
+//! An acceptor votes for the next roster in the same way as for a value (rule M2 of the
+//! specification). It refuses a ballot below its promise, and votes for only one roster per ballot.
+//! The proposer's `reconfig.rs` and `truncation.rs` describe both protocols in full.
 
 use synod_protocol::role::Effects;
 use synod_protocol::{Ballot, Rosters, Slot};
@@ -15,17 +15,17 @@ use crate::record::Record;
 /// What an acceptor did with the rosters that it received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RosterOutcome {
-    /// It refused to vote for the next roster.
+    /// The acceptor refused to vote for the next roster.
     Refused,
-    /// It already knew these rosters, or newer ones.
+    /// The acceptor already knew these rosters, or newer ones.
     Known,
-    /// It recorded them.
+    /// The acceptor recorded the rosters.
     Recorded,
 }
 
 impl Voting {
-    /// Records rosters that are newer than the known ones. If they include a next roster, this is
-    /// a vote for that roster.
+    /// Records `received` if these rosters are newer than the known ones. If they include a next
+    /// roster, recording them is this acceptor's vote for that roster.
     pub(crate) fn on_rosters<T>(
         &mut self,
         received: &Rosters,
@@ -63,6 +63,7 @@ impl Voting {
             self.refuse(ballot, effects);
             return false;
         }
+
         if rosters.version() == received.version() && rosters.heir != received.heir {
             error!(%ballot, number, "M2: refused to vote for a second next roster at one ballot");
             return false;
@@ -70,8 +71,8 @@ impl Voting {
         true
     }
 
-    /// Discards the votes below the floor in an Accept that wasn't refused. The leader raises the
-    /// floor only over slots that enough learners have synced (S11).
+    /// Adopts the `floor` of an Accept that wasn't refused, and discards the votes below it. This
+    /// is safe because the leader truncates only slots that enough learners have synced (rule S11).
     pub(super) fn raise_floor<T>(&mut self, floor: Slot, effects: &mut Effects<Record, T>) {
         if floor > self.durable.head().floor {
             debug!(%floor, "drops the votes below this slot");

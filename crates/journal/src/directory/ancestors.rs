@@ -1,8 +1,9 @@
-//! Finds out which directory on the path to a data directory has been moved or replaced.
+//! If a data directory disappears from its path while it is in use, this file finds out whether the
+//! directory itself or one of its ancestors was moved or replaced.
 //!
-//! The error message must name that directory. A server keeps the directories of all its roles in
-//! one parent directory. If the parent is replaced, an operator who restores only one role's
-//! directory can lose acknowledged writes.
+//! The error message must tell the operator which directory to restore. For example, a server keeps
+//! the directories of all its roles in one parent directory. If the parent was replaced, restoring
+//! only one role's directory can lose acknowledged writes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -1,12 +1,14 @@
-//! Rosters: which disks vote, in which quorums, and at which addresses all members are.
+//! Rosters: the list of a cluster's members, with their addresses, the acceptors' disks and the
+//! quorum sizes.
 //!
-//! Rosters are numbered. A reconfiguration creates the *next roster*, for which the acceptors of
-//! the roster in force vote as for a value. Until it is in force, a quorum must be one of both
-//! rosters, as in Raft's joint consensus; unlike there, rosters are voted on beside the log, not in
-//! it. [`Rosters`] is what one process knows of this, and every quorum is counted there.
+//! Rosters are numbered. A reconfiguration creates the *next roster*, and the acceptors of the
+//! current roster vote for it as they would for a value. Until the next roster takes effect, every
+//! decision needs a quorum of both rosters, as in Raft's joint consensus. Unlike in Raft, rosters
+//! aren't log entries. [`Rosters`] holds the current and the next roster, as far as one process
+//! knows them.
 //!
-//! The quorum tests are in `roster/counting.rs`. The steps of a reconfiguration are in
-//! `synod-proposer`.
+//! The code that counts quorums is in `roster/counting.rs`. The steps of a reconfiguration are in
+//! `synod-proposer`. Ids such as M7 name the rules in `deploy/docs/specification.md`.
 
 mod counting;
 
@@ -27,20 +29,27 @@ pub type Voter = (AcceptorId, DiskId);
 /// The members of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Roster {
-    /// The roster's number, from 1. A next roster has the number after the one in force.
+    /// The roster's number. The first roster has the number 1, and each reconfiguration adds 1.
     pub number: u64,
     /// The acceptors, and the sizes of their quorums.
     pub quorums: QuorumSystem,
     /// The disk of each acceptor.
     pub disks: BTreeMap<AcceptorId, DiskId>,
-    /// `host:port` of every acceptor, proposer and learner. Entries under clients' ids aren't
-    /// addresses: they say what the cluster was loaded from, and hold etcd's member list.
+    /// The `host:port` of every acceptor, proposer and learner. Entries whose key is a client ID
+    /// aren't addresses. They hold metadata, such as the member list for the etcd API, and the
+    /// cluster from which this one was restored.
     pub addresses: BTreeMap<NodeId, String>,
 }
 
-/// A roster's annotation: a text that changes with it in one reconfiguration, and the acceptors
-/// that are announced to join later. Both stand under clients' ids, which every release stores and
-/// passes on, and none dials.
+/// The metadata of a roster:
+///
+/// - The *annotation*: a text that changes atomically with the roster. It holds the member list for
+///   the etcd API.
+/// - The *announced* acceptors, which are expected to join in a later reconfiguration.
+/// - The clusters from which this cluster was restored or recovered.
+///
+/// The metadata is stored in `addresses`, under client IDs. That keeps it compatible with every
+/// release, because all releases store and forward such entries, and never connect to them.
 #[doc(hidden)]
 impl Roster {
     const ANNOTATION: NodeId = NodeId::Client(ClientId(0));
@@ -57,39 +66,42 @@ impl Roster {
         self.addresses.get(&Roster::ANNOTATION).map(String::as_str)
     }
 
-    /// Whether this acceptor is announced, and has no disk in this roster yet.
+    /// Whether this acceptor is announced as a future member, and hasn't joined yet.
     pub fn announces(&self, acceptor: AcceptorId) -> bool {
         self.contains(ClientId(acceptor.0.into())) && !self.disks.contains_key(&acceptor)
     }
 
-    /// The clusters from which recoveries have led to this one, beside the one that its disks name.
+    /// The clusters that this cluster has replaced through a chain of disaster recoveries. The list
+    /// may omit the cluster that was replaced last, because the IDs of the acceptors' disks
+    /// identify that one.
     pub fn predecessors(&self) -> Predecessors {
         self.addresses.get(&Roster::ANCESTRY).map(|text| Predecessors::parse(text)).unwrap_or_default()
     }
 
-    /// Records them in a first roster, if there are any.
+    /// Records the predecessors, if there are any. Call this only on a cluster's first roster.
     pub fn set_predecessors(&mut self, all: &Predecessors) {
         self.addresses.extend((!all.is_empty()).then(|| (Roster::ANCESTRY, all.to_string())));
     }
 
-    /// The cluster from whose state this one was loaded, and then the source of that, if known.
+    /// The cluster from whose data this cluster was restored or recovered, followed by that
+    /// cluster's own source, if it is known.
     pub fn sources(&self) -> Vec<ClusterId> {
         let ids = self.addresses.get(&Roster::SOURCES).into_iter().flat_map(|text| text.split(' '));
         ids.filter_map(|id| u128::from_str_radix(id, 16).ok()).map(ClusterId).collect()
     }
 
-    /// Records them in a first roster, if there are any.
+    /// Records the source clusters, if there are any. Call this only on a cluster's first roster.
     pub fn set_sources(&mut self, all: &[ClusterId]) {
         let text = Vec::from_iter(all.iter().map(ClusterId::to_string)).join(" ");
         self.addresses.extend((!all.is_empty()).then_some((Roster::SOURCES, text)));
     }
 
-    /// Whether it records sources or predecessors.
+    /// Whether this roster records any source clusters or predecessors.
     pub fn has_ancestors(&self) -> bool {
         self.contains(Roster::SOURCES) || self.contains(Roster::ANCESTRY)
     }
 
-    /// Replaces the annotation.
+    /// Replaces the annotation and the list of announced acceptors.
     pub fn annotate(&mut self, text: String, announced: impl IntoIterator<Item = AcceptorId>) {
         self.addresses.retain(|node, _| {
             !matches!(node, NodeId::Client(_)) || [Roster::ANCESTRY, Roster::SOURCES].contains(node)
@@ -100,7 +112,7 @@ impl Roster {
 }
 
 impl Roster {
-    /// The placeholder before any roster is known. It has no members, and so no quorums.
+    /// The placeholder that is used until a roster is known. It has no members, and so no quorums.
     fn unknown() -> Roster {
         let quorums = QuorumSystem::empty();
         Roster { number: 0, quorums, disks: BTreeMap::new(), addresses: BTreeMap::new() }
@@ -136,7 +148,7 @@ impl Roster {
         })
     }
 
-    /// The learners that are members, in order. Observers aren't.
+    /// The learners that are members, in order. Observers aren't included.
     pub fn learners(&self) -> impl Iterator<Item = LearnerId> + '_ {
         self.addresses.keys().filter_map(|node| match node {
             NodeId::Learner(id) => Some(*id),
@@ -149,8 +161,9 @@ impl Roster {
         self.addresses.contains_key(&node.into())
     }
 
-    /// The id of the cluster that a formation with this first roster makes (S12). Two formations
-    /// with different disks make two clusters, whose processes refuse each other.
+    /// The ID of the cluster that is formed with this roster as its first roster. The ID depends on
+    /// the acceptors' disks. So forming again with other disks creates a different cluster, and the
+    /// processes of the two refuse each other (rule S12).
     pub fn cluster(&self, formation: u128, limits: &Limits) -> ClusterId {
         self.cluster_of(formation, &self.disks, limits)
     }
@@ -168,14 +181,16 @@ impl Roster {
     }
 }
 
-/// What a process knows of its cluster's rosters.
+/// The current roster and the next roster, as far as one process knows them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rosters {
-    /// The newest roster that is known to be in force.
+    /// The newest roster that is known to be in effect.
     pub now: Arc<Roster>,
-    /// The ballot at which it came into force. No lower ballot counts in it (M7).
+    /// The ballot at which `now` took effect. A lower ballot can't be used with this roster (rule
+    /// M7).
     pub since: Ballot,
-    /// The next roster, and the ballot of the latest vote for it. It may be in force already (M6).
+    /// The next roster, and the ballot of the latest vote for it. The next roster may have taken
+    /// effect already, without this process knowing.
     pub heir: Option<(Ballot, Arc<Roster>)>,
 }
 
@@ -186,7 +201,7 @@ impl Default for Rosters {
     }
 }
 
-/// The version of a [`Rosters`]: the number of the roster in force, and the ballot of the latest
+/// The version of a [`Rosters`]: the number of the current roster, and the ballot of the latest
 /// vote for the next roster. A higher version is newer.
 pub type RosterVersion = (u64, Ballot);
 
@@ -206,12 +221,14 @@ impl Rosters {
         (self.version() > version).then(|| Box::new(self.clone()))
     }
 
-    /// Adopts whatever is newer in `other`. Returns whether anything was.
+    /// Adopts the current or next roster of `other` if it is newer. Returns whether anything has
+    /// changed.
     pub fn merge(&mut self, other: &Rosters) -> bool {
         if other.now.number > self.now.number {
             *self = other.clone();
             return true;
         }
+
         let is_newer = other.now.number == self.now.number && other.version() > self.version();
         if is_newer {
             self.heir = other.heir.clone();
@@ -219,18 +236,18 @@ impl Rosters {
         is_newer
     }
 
-    /// These rosters without the next one.
+    /// A copy that has only the current roster, and no next roster.
     #[must_use]
     pub fn in_force(&self) -> Rosters {
         Rosters { heir: None, ..self.clone() }
     }
 
-    /// The roster in force, then the next roster, if there is one.
+    /// The current roster, followed by the next roster if there is one.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Roster>> {
         std::iter::once(&self.now).chain(self.heir.as_ref().map(|(_, next)| next))
     }
 
-    /// The acceptors of all these rosters.
+    /// The acceptors of the current roster and of the next roster.
     pub fn acceptors(&self) -> BTreeSet<AcceptorId> {
         self.all().flat_map(|roster| roster.quorums.acceptors()).collect()
     }

@@ -2,8 +2,11 @@
 //! learner disconnects or times out, the client fails over to the next learner, round-robin.
 //!
 //! A client can't tell whether a learner is lagging, partitioned or paused: in each case it gets no
-//! reply, or only `Busy`. All learners produce the same replies to writes, so a failover costs one
-//! `Attach` message and loses no reply.
+//! reply, or only `Busy`. So it simply *abandons* that learner and tries another. This is cheap,
+//! because all learners produce the same replies to writes. The client only has to send the new
+//! learner an `Attach` message, which names its session, and no reply is lost.
+//!
+//! A learner's *turn* is the time for which it is the attached learner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,10 +20,12 @@ use super::links::{Availability, LONGEST_DIAL, Links};
 const MIN_TIMEOUT: Duration = Duration::from_millis(300);
 /// The upper limit of the doubled timeout.
 const MAX_TIMEOUT: Duration = Duration::from_millis(2_400);
-/// How long after a failover the client remembers which learners it has abandoned. A learner may
-/// answer some requests and starve others, and detecting that takes less than this time.
+/// For how long after a failover the client remembers the learners that it has abandoned, even if
+/// replies arrive. The new learner may answer some requests but never others, and this time is long
+/// enough to detect that.
 const PROBATION: Duration = Duration::from_secs(6);
-/// The timeout is this many times shorter for a learner that reports that it is still joining.
+/// The timeout is divided by this number if the learner reports that it is still joining the
+/// cluster.
 const JOINING_DIVISOR: u32 = 32;
 
 /// The session whose replies the learner has been asked to send.
@@ -31,12 +36,12 @@ pub(super) enum Attachment {
     Session(SessionId),
 }
 
-/// The last time that the client gave up on a learner to which it was connected.
+/// A turn that ended because the client abandoned the learner although it was connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FailedTurn {
     ended_at: Duration,
-    /// Whether the learner was answering some requests while it starved others. If so, a reply
-    /// doesn't show that it has recovered.
+    /// Whether the learner was answering some requests, while others got no reply. If so, a new
+    /// reply doesn't prove that it has recovered.
     was_replying: bool,
 }
 
@@ -45,7 +50,8 @@ pub(super) struct AttachedLearner {
     learners: Vec<LearnerId>,
     /// The index of the attached learner in `learners`.
     index: usize,
-    /// The attachment that the learner is known to have. Only `attach` and `detach` change it.
+    /// The session that the attached learner is known to send replies for. Only `attach` and
+    /// `detach` change this field.
     attachment: Option<Attachment>,
     /// The start of the current timeout, or `None` if the client isn't waiting for a reply.
     waiting_since: Option<Duration>,
@@ -65,7 +71,7 @@ pub(super) struct AttachedLearner {
 }
 
 impl AttachedLearner {
-    /// Begins with the learner at index `start`, modulo their number.
+    /// Begins with the learner at index `start`, modulo the number of learners.
     pub(super) fn new(learners: Vec<LearnerId>, start: usize) -> AttachedLearner {
         AttachedLearner {
             index: start % learners.len().max(1),
@@ -106,7 +112,8 @@ impl AttachedLearner {
         self.current().map(NodeId::from) == Some(node)
     }
 
-    /// Records the learner's attachment. Returns whether the attachment has changed.
+    /// Records the session that the learner sends replies for. Returns whether that session has
+    /// changed.
     pub(super) fn attach(&mut self, attachment: Attachment) -> bool {
         let is_new = self.attachment != Some(attachment);
         if is_new {
@@ -119,7 +126,8 @@ impl AttachedLearner {
         self.attachment = None;
     }
 
-    /// Skips the learners that are unreachable or abandoned, and returns a learner to dial, if any.
+    /// Moves past the learners that are unreachable or abandoned. Returns the learner at which that
+    /// ends, if the client needs to dial it.
     pub(super) fn next_to_dial(&mut self, links: &Links, now: Duration) -> Option<LearnerId> {
         let is_candidate = |learner: &LearnerId| {
             !self.abandoned.contains(learner)
@@ -129,6 +137,7 @@ impl AttachedLearner {
         if !self.abandoned.is_empty() && !self.learners.iter().any(is_candidate) {
             self.abandoned.clear();
         }
+
         for _ in 0..self.learners.len() {
             let learner = self.current()?;
             match links.availability(learner, now) {
@@ -142,19 +151,20 @@ impl AttachedLearner {
         None
     }
 
-    /// Restarts the timeout for a new connection: the time of the dial doesn't count against the
-    /// learner.
+    /// Restarts the timeout when the connection to the learner is established, so that the time
+    /// spent dialing doesn't count against the learner.
     pub(super) fn on_connected(&mut self, now: Duration) {
         self.connected_at = now;
         self.restart_timeout(now);
     }
 
-    /// Whether the attached learner must give way to `late`, whose dial has just succeeded (I26).
+    /// Whether the client should switch from the attached learner to `late`, whose slow dial has
+    /// just succeeded.
     ///
-    /// The client doesn't wait for a slow dial indefinitely, but returns to a learner that has
-    /// failed before. If it then closed the late connection, a nearby learner that serves nothing
-    /// would keep it from a distant one forever. So the late learner gets a turn, unless the
-    /// attached learner has recovered, or the late one has failed more recently.
+    /// While a dial is slow, the client may return to a learner that has failed before. If it then
+    /// ignored the late connection, it could stay with a broken nearby learner forever, and never
+    /// reach a working distant one. So the client switches, unless the attached learner has
+    /// recovered, or `late` has failed more recently than the attached learner.
     pub(super) fn gives_way_to(&self, late: LearnerId, links: &Links, now: Duration) -> bool {
         let Some(turn) = self.current().and_then(|current| self.failed_turns.get(&current)) else {
             return false;
@@ -167,14 +177,15 @@ impl AttachedLearner {
         !has_recovered && was_overdue && is_next && self.learners.contains(&late)
     }
 
-    /// Leaves the attached learner for `late`, whose connection has just come up.
+    /// Makes `late` the attached learner. Its connection has just been established.
     pub(super) fn give_way_to(&mut self, late: LearnerId, now: Duration) {
         self.index = self.learners.iter().position(|known| *known == late).unwrap_or(self.index);
         self.is_joining = false;
         self.detach();
         self.connected_at = now;
 
-        // A learner that is slow to connect is far away, so its first reply is slow too.
+        // Allow extra time for the first reply. A learner that is slow to connect is probably far
+        // away.
         self.postpone_timeout(now + LONGEST_DIAL);
     }
 
@@ -199,12 +210,13 @@ impl AttachedLearner {
         }
     }
 
-    /// Restarts a running timeout from `until`, because the learner's replies are delayed.
+    /// Makes a running timeout start again at the future time `until`. Call this if the learner's
+    /// replies are known to be delayed.
     pub(super) fn postpone_timeout(&mut self, until: Duration) {
         self.restart_timeout(until);
     }
 
-    /// Leaves the attached learner for `learner`, which has no attachment yet.
+    /// Makes `learner` the attached learner. It has yet to be sent an `Attach`.
     pub(super) fn move_to(&mut self, learner: LearnerId, now: Duration) {
         self.index = self.learners.iter().position(|known| *known == learner).unwrap_or(self.index);
         self.abandoned.clear();
@@ -229,12 +241,13 @@ impl AttachedLearner {
         Backoff::new(MIN_TIMEOUT, MAX_TIMEOUT).delay(self.timeouts)
     }
 
-    /// Gives up on the attached learner, and returns it unless it is the only learner.
+    /// Abandons the attached learner, and moves on to the next. Returns the abandoned learner, or
+    /// `None` if it is the only learner.
     ///
-    /// Learners whose dials have been pending for `MIN_TIMEOUT` are abandoned too, because they may
-    /// be partitioned. Waiting for them would keep the client from learners that were silent only
-    /// during an election, or that still serve stale reads. If the attached learner isn't connected
-    /// either, the limit is `LONGEST_DIAL`.
+    /// Learners whose dials have been pending for too long are abandoned too, because they may be
+    /// partitioned. Rather than wait for them, the client should retry the reachable learners,
+    /// which may have been silent only during an election, or may still serve stale reads. "Too
+    /// long" is `MIN_TIMEOUT` if the attached learner is connected, and otherwise `LONGEST_DIAL`.
     pub(super) fn abandon(&mut self, links: &Links, now: Duration) -> Option<LearnerId> {
         let previous = self.current();
         let connected = previous.filter(|it| links.is_up(*it));
@@ -254,7 +267,7 @@ impl AttachedLearner {
         previous.filter(|previous| self.current() != Some(*previous))
     }
 
-    /// Moves on to the next learner, which has no attachment yet.
+    /// Moves on to the next learner, which has yet to be sent an `Attach`.
     pub(super) fn rotate(&mut self) {
         self.index = (self.index + 1) % self.learners.len().max(1);
         self.is_joining = false;

@@ -2,18 +2,22 @@
 //! learner. This is a state machine without I/O.
 //!
 //! A learner that is overloaded or far away still answers, so it never times out. An active client
-//! therefore times a read barrier at its learner every few seconds. If the barrier is so slow that
-//! another learner could be clearly faster, the client connects to the other learners, called
-//! *rivals*. It then sends the same barrier to all learners in several rounds, and moves to a rival
-//! that is faster in nearly all rounds. A barrier is a complete linearizable read, so a nearby
-//! learner that lags never wins.
+//! therefore runs a *probe* every few seconds:
 //!
-//! Probes back off while they find no faster learner. They also back off while every probe leads to
-//! a move, because the client's own load is then what slows its learner.
+//! 1. It measures the latency of a read barrier at the attached learner. A barrier is a complete
+//!    linearizable read, so it is also slow at a nearby learner that lags.
+//! 2. If the barrier is so slow that another learner could be clearly faster, the client connects
+//!    to the other learners, called *rivals*.
+//! 3. In each of several *rounds*, it sends a barrier to all of these learners at once. It moves to
+//!    a rival that is faster in nearly all rounds.
 //!
-//! A client with a [home](super::frugality), which is a learner in its own process, probes only
-//! while it is attached to another learner. The home is then the only rival, and wins unless it is
-//! much slower.
+//! Probes become rarer while they find no faster learner. They also become rarer while every probe
+//! leads to a move. In that case the client's own load slows whichever learner it uses, so moving
+//! doesn't help.
+//!
+//! A client may have a [home](super::frugality): a learner that runs in the same process. Such a
+//! client probes only while it is attached to another learner. The home is then the only rival, and
+//! wins unless it is much slower.
 
 use std::time::Duration;
 
@@ -24,12 +28,12 @@ use synod_protocol::{Backoff, LearnerId};
 const INTERVAL: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(8));
 /// The interval between latency probes while each of them finds a faster learner.
 const HOLD_DOWN: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(256));
-/// The range of the random pause before a round. It keeps the rounds from synchronizing with a
-/// learner that runs in bursts.
+/// The range of the random pause before a round. If a learner runs in bursts, a fixed pause could
+/// make every round hit the same part of its cycle.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(80));
 /// How long a round waits for the attached learner.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
-/// A rival wins a round if it saves a quarter of the latency plus this margin.
+/// To win a round, a rival must be faster than the attached learner by 25 % plus this margin.
 const MARGIN: Duration = Duration::from_millis(4);
 /// The home learner wins a round even if it is slower by up to this much.
 const HOME_ADVANTAGE: Duration = Duration::from_millis(100);
@@ -37,7 +41,8 @@ const HOME_ADVANTAGE: Duration = Duration::from_millis(100);
 const WINS: u8 = 4;
 /// The number of rounds that a rival may lose without being eliminated.
 const LOSSES: u8 = 1;
-/// The first id of a barrier, which is far above the ids of queries.
+/// The ids of barriers start here. This is far above the ids of ordinary queries, so their replies
+/// can be told apart.
 const FIRST_ID: u64 = 1 << 63;
 
 /// The action that the router must perform for a latency probe.
@@ -66,8 +71,9 @@ struct Round {
     began_at: Duration,
     /// The latency of the attached learner, once it has replied.
     latency: Option<Duration>,
-    /// The round-trip time to the attached learner, if a large transfer has delayed its reply. The
-    /// transfer would delay any other learner too, so the rivals must beat this time instead.
+    /// The round-trip time to the attached learner. It is set only if the client's own traffic,
+    /// such as a large message, has delayed the reply. That traffic would delay any other learner
+    /// too. So the rivals must then beat this time, rather than the inflated `latency`.
     round_trip: Option<Duration>,
 }
 
@@ -121,7 +127,8 @@ impl LatencyProbe {
         now >= self.due
     }
 
-    /// The time of the next step of a running probe. An idle client starts no new probe.
+    /// When the next step of the running probe is due. `None` if no probe is running, because an
+    /// idle client isn't woken up to start one.
     #[inline]
     pub(super) fn next_wake(&self) -> Option<Duration> {
         self.incumbent.map(|_| self.due)
@@ -139,8 +146,8 @@ impl LatencyProbe {
         }
     }
 
-    /// Performs the next step of a probe. `attached` is the connected learner. A new probe starts
-    /// only if the client `is_active`.
+    /// Performs the next step of a probe. `attached` is the attached learner, if it is connected. A
+    /// new probe starts only if `is_active` is true, which means that the client is in use.
     pub(super) fn poll(
         &mut self,
         (attached, learners): (Option<LearnerId>, &[LearnerId]),
@@ -149,6 +156,8 @@ impl LatencyProbe {
         random: &mut Random,
     ) -> Option<Action> {
         let home = self.home.filter(|home| learners.contains(home));
+
+        // If no probe is running, start one if it could be useful.
         if self.incumbent.is_none() {
             if home.is_some() && attached == home {
                 self.moves = 0;
@@ -162,14 +171,19 @@ impl LatencyProbe {
             self.incumbent = Some(attached.filter(|_| is_active)?);
             self.rivals.clear();
         }
+
         if attached != self.incumbent {
             return Some(self.end(None, INTERVAL.jittered(0, random), now));
         }
+
+        // Between two rounds, begin the next round.
         let Some(Round { latency, round_trip, .. }) = self.round.take() else {
             self.round = Some(Round { began_at: now, latency: None, round_trip: None });
             (self.id, self.due) = (self.id + 1, now + ROUND_TIMEOUT);
             return Some(Action::Probe(self.id));
         };
+
+        // A round has ended. Compute the latency that a rival has to beat.
         let latency = latency.unwrap_or(ROUND_TIMEOUT).min(round_trip.unwrap_or(Duration::MAX));
         let to_beat =
             if home.is_some() { latency + HOME_ADVANTAGE } else { (latency * 3 / 4).saturating_sub(MARGIN) };
@@ -177,10 +191,14 @@ impl LatencyProbe {
         if !self.rivals.is_empty() {
             return self.judge(to_beat, learners, now, random);
         }
+
+        // This was the first round, without rivals. End the probe if the attached learner is too
+        // fast to be beaten.
         if to_beat.is_zero() {
             (self.misses, self.moves) = (0, 0);
             return Some(self.end(None, INTERVAL.jittered(0, random), now));
         }
+
         let others = learners.iter().copied().filter(|learner| Some(*learner) != attached);
         let others = others.filter(|learner| home.is_none_or(|home| home == *learner));
         self.rivals.extend(others.map(|learner| Rival {
@@ -190,7 +208,8 @@ impl LatencyProbe {
             wins: 0,
             losses: 0,
         }));
-        // Allow a few round trips for the handshakes, which is enough for a faster rival.
+        // Wait a little longer before the next round, so that the rivals can connect. A few round
+        // trips are enough for any rival that could win.
         (self.rounds, self.due) = (0, self.due + (to_beat * 3).min(ROUND_TIMEOUT));
         Some(Action::Dial)
     }
@@ -207,16 +226,19 @@ impl LatencyProbe {
         self.rounds += 1;
         for rival in &mut self.rivals {
             let has_won = rival.latency.is_some_and(|latency| latency < to_beat);
-            // A rival that is still connecting isn't judged in the first rounds.
+            // A rival that wasn't connected in time for this round doesn't lose the round, unless
+            // more than `WINS` rounds have passed.
             let is_judged = std::mem::take(&mut rival.is_probed) || self.rounds > WINS;
             rival.wins += u8::from(has_won);
             rival.losses += u8::from(is_judged && !has_won);
         }
+
         let is_running = |rival: &&Rival| rival.losses <= LOSSES && learners.contains(&rival.learner);
         let running = || self.rivals.iter().filter(is_running);
         let winner = running().filter(|rival| rival.wins >= WINS).min_by_key(|rival| rival.latency);
         let (winner, is_lost) = (winner.map(|rival| rival.learner), running().next().is_none());
         self.rivals.iter_mut().for_each(|rival| rival.latency = None);
+
         let delay = if winner.is_some() {
             (self.misses, self.moves) = (0, self.moves.saturating_add(1));
             HOLD_DOWN.jittered(self.moves, random)
@@ -252,8 +274,9 @@ impl LatencyProbe {
         id >= FIRST_ID
     }
 
-    /// Records a learner's reply to the barrier `id`. The attached learner's reply ends the round,
-    /// after a grace period if the client has a home.
+    /// Records a learner's reply to the barrier `id`. The attached learner's reply ends the round.
+    /// If the client has a home, the round lasts for another `HOME_ADVANTAGE`, in which the home
+    /// can still win.
     pub(super) fn on_reply(&mut self, from: LearnerId, id: u64, now: Duration) {
         let Some(round) = self.round.as_mut().filter(|_| id == self.id) else { return };
         let latency = Some(now.saturating_sub(round.began_at));
@@ -265,8 +288,8 @@ impl LatencyProbe {
         }
     }
 
-    /// Records that a transfer to or from the attached learner delays this round. `round_trip` is
-    /// the round-trip time to that learner.
+    /// Records that the client's own traffic to or from the attached learner, such as a large
+    /// message, delays this round. `round_trip` is the round-trip time to that learner.
     pub(super) fn on_transfer(&mut self, round_trip: Duration) {
         if let Some(round) = &mut self.round {
             round.round_trip = Some(round_trip);
