@@ -1,7 +1,8 @@
 //! Backward compatibility: aliases that keep the public names of release 15f95a26 compiling. No
 //! other code of this workspace uses them.
 //!
-//! A module `in_x` holds the old names of the module `x`, which still exists and re-exports them.
+//! Some modules still exist, but their items were renamed. For such a module `x`, the old names are
+//! in `in_x` here, and `x` re-exports them.
 
 use anyhow::Result;
 use synod_protocol::NodeId;
@@ -217,8 +218,8 @@ impl Count {
     pub const HEAD: &str = Count::HEADER;
 }
 
-/// The released type implements `Drop`, so this empty implementation has to stay. The process is
-/// killed when its inner handle is dropped.
+/// This empty implementation exists because the released type implements `Drop`, and removing that
+/// would change the public API. The process is killed when its inner handle is dropped.
 impl Drop for Process {
     fn drop(&mut self) {}
 }

@@ -22,7 +22,7 @@ pub enum Service {
     Synod(Client),
     /// A connection to an etcd member.
     Etcd(Connection),
-    /// The client's end of a bare pipeline, which only sends and syncs the bytes of puts.
+    /// A client of the *bare pipeline*, a mock system that only sends and syncs the bytes of puts.
     Bare(Bare),
 }
 

@@ -1,11 +1,11 @@
-//! Measures the throughput of an aged or degraded cluster, relative to a fresh cluster. Each
-//! condition gets its own cluster. That cluster and the fresh one are measured alternately, each
-//! while the other is paused, so that drift in the machine's speed affects both.
+//! Measures the throughput of an aged or degraded cluster, relative to a fresh cluster. A
+//! *condition*, such as a dead acceptor or many keys, is set up in a cluster of its own. That
+//! cluster and the fresh one are measured alternately, so that changes in the machine's speed
+//! affect both. While one is measured, the other is paused. The experiment only reports percentages
+//! of the fresh cluster's throughput, and has no threshold for passing.
 //!
-//! To imitate a slow acceptor, its process is paused for 20 ms out of every 25 ms. A single thread
-//! votes, writes and syncs, so a disk with equally slow syncs would stall the acceptor in the same
-//! way. The experiment has no pass mark: it only reports percentages of the fresh cluster's
-//! throughput.
+//! A slow disk is imitated by pausing an acceptor's process for 20 ms out of every 25 ms. This has
+//! the same effect as slow syncs, because an acceptor votes, writes and syncs on a single thread.
 
 mod other_clients;
 
@@ -84,7 +84,7 @@ pub struct DegradationConfig {
     pub warm_up: Duration,
     /// The duration of one measurement.
     pub window: Duration,
-    /// How often each cluster is measured. The medians are printed.
+    /// The number of times that each cluster is measured. The medians are printed.
     pub rounds: u32,
 }
 
@@ -98,9 +98,9 @@ pub struct Compared {
     pub case: Case,
     /// Puts per second.
     pub ops_per_s: f64,
-    /// Puts per second of the fresh cluster that was measured alternately.
+    /// Puts per second of the fresh cluster, for comparison.
     pub fresh_ops_per_s: f64,
-    /// The median over all rounds of the rate as a percentage of the fresh cluster's rate.
+    /// The rate as a percentage of the fresh cluster's rate. This is the median over all rounds.
     pub percent: f64,
     /// The lowest and the highest percentage of any round.
     pub percent_range: (f64, f64),
@@ -109,7 +109,8 @@ pub struct Compared {
 }
 
 impl Compared {
-    /// Summarizes `rounds`, each of which has the degraded and the fresh cluster's puts per second.
+    /// Summarizes `rounds`. Each round has two rates in puts per second: that of the degraded
+    /// cluster, and that of the fresh cluster.
     fn of(condition: Condition, case: Case, rounds: &[(f64, f64)], note: String) -> Compared {
         let percents: Vec<f64> = rounds.iter().map(|(degraded, fresh)| 100.0 * degraded / fresh).collect();
         let (min, max) =
@@ -233,8 +234,8 @@ async fn measure(
             let filled = load::fill(&degraded.services, keys, degraded.case.value_bytes).await;
             filled.context("the keys could not be put first")?;
             let filled = started_at.elapsed();
-            // Keys that were put in order are also stored in order in memory, unlike in a real
-            // cluster. So overwrite random keys too.
+            // The keys were put in order, so they also lie in order in memory, which is
+            // unrealistic. Overwrite random keys to mix them up.
             BackgroundLoad::start(&degraded.services, &degraded.case).wait_for_replies(keys as u64).await?;
             format!(
                 "{keys} keys put in {filled:.0?}, then as many random ones of them in {:.0?}",

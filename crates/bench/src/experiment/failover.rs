@@ -39,9 +39,10 @@ pub struct FailoverGaps {
     pub case: Case,
     /// Number of leaders killed.
     pub kills: usize,
-    /// The median over all kills of the longest time without an answered write, in milliseconds.
+    /// The median failover time, in milliseconds. The failover time of one kill is the longest time
+    /// without an answered write.
     pub median_ms: f64,
-    /// The shortest and the longest of those times.
+    /// The shortest and the longest failover time.
     pub range_ms: (f64, f64),
     /// Puts that failed or whose outcome is unknown.
     pub failed: u64,

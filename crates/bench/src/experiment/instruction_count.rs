@@ -1,10 +1,12 @@
 //! Counts the instructions and allocations that a put and a get cost in each role.
 //!
-//! Timings are too noisy to show a regression of a few percent, but counts show it. The real
-//! programs run under callgrind, so their I/O code is counted too, and the programs of any commit
-//! can be measured. The counts are repeatable because there are no races: each role has one
-//! process, the client sends a round of requests only when the previous round has ended, and timers
-//! are long. The kernel's work isn't counted.
+//! Timings are too noisy to show a regression of a few percent, but instruction counts show it. The
+//! real programs run under callgrind, so their I/O code is counted too, and the programs of any
+//! commit can be measured. The kernel's work isn't counted.
+//!
+//! The setup avoids races, so that the counts are repeatable. Each role has only one process, and
+//! timers are long. The client sends its requests in *rounds*, and begins a round only when the
+//! previous one has been answered.
 
 mod callgrind;
 
@@ -33,8 +35,8 @@ const CASES: [(&str, u64, u64); 4] =
     [("put", 64, 800), ("get", 64, 800), ("put", 1, 3_000), ("get", 1, 3_000)];
 /// The warm-up rounds before each case, in which buffers grow to their final sizes.
 const WARM_UP_ROUNDS: u64 = 400;
-/// Makes timers long, and caches so small that the warm-up fills them, as in a long-running
-/// cluster.
+/// Settings for the cluster file. They make timers long. They also make the caches so small that
+/// the warm-up fills them, because the caches of a long-running cluster are full too.
 const TUNING: &str = "[tuning]\nelection_timeout_ms = 5000\nhistory_bytes = 1048576\n\
                       learner_tail_bytes = 1048576\nacceptor_cache_bytes = 1048576\n";
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -94,7 +96,8 @@ pub async fn run(bin_dir: &Path, dir: &Path, profiles: &Path) -> Result<Vec<Coun
         for (role, profile) in
             ROLES.into_iter().zip(found).filter(|(role, _)| (call, *role) != ("get", "proposer"))
         {
-            // `callgrind_annotate` misreads a function call that began before the previous dump.
+            // A function call that began before the previous dump is recorded with `calls=0`, which
+            // `callgrind_annotate` misreads. So count it as one call.
             let readable = profile.replace("\ncalls=0 ", "\ncalls=1 ");
             write_file(&profiles.join(format!("{call}-{at_once}-{role}")), &readable)?;
 
@@ -146,8 +149,9 @@ impl ProfiledCluster {
         Ok(ProfiledCluster { client, profilers, _daemons: daemons, _ports: ports })
     }
 
-    /// Sends the client a line with the kind of request, the requests per round, and the number of
-    /// rounds. Returns each process's profile when the client has finished.
+    /// Sends `line` to the client, waits until the client has finished, and returns each process's
+    /// profile. The line names the kind of request, the requests per round, and the number of
+    /// rounds.
     async fn run_rounds(&mut self, line: String) -> Result<Vec<String>> {
         let pipes = self.client.stdin.as_mut().zip(self.client.stdout.as_mut());
         let (input, output) = pipes.expect("both are pipes");

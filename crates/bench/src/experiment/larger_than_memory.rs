@@ -1,12 +1,12 @@
 //! Measures the disk engine with ten times more data than memory.
 //!
-//! `RLIMIT_DATA` limits each learner's memory to a tenth of the data. The page cache must not hide
-//! the disk reads, so the learners' files are evicted from it ten times a second. This doesn't
-//! require root.
+//! `RLIMIT_DATA` limits each learner's memory to a tenth of the data. The learners' files are also
+//! evicted from the page cache ten times a second, so that reads really go to the disk. Neither
+//! requires root privileges.
 //!
 //! The experiment first measures each kind of request, and a watch. Then a few background clients
-//! send puts continuously, to show the impact of a backup, large deletes, restarts, and a learner
-//! that joins.
+//! send puts continuously. Their throughput and latency show the impact of a backup, large deletes,
+//! restarts, and a learner that joins.
 
 mod sync_probe;
 
@@ -193,8 +193,9 @@ async fn run_maintenance(
         Ok(())
     };
 
-    // The keys from `first` on will be deleted, and the background clients put the keys before
-    // them. Those clients share the deleting client's session, as they would at a gateway.
+    // The keys from `first` on will be deleted, and the background clients write only the keys
+    // before `first`. They use the same session as the client that deletes, as the clients of one
+    // gateway would.
     let (client, first) = (synod.client(), case.keys - MAX_DELETED_KEYS.min(case.keys / 2));
     let background = &BackgroundLoad::start(
         &[Service::Synod(client.clone())],
@@ -218,12 +219,11 @@ async fn run_maintenance(
     background.all_succeeded()
 }
 
-/// Kills and restarts a learner, and waits until it has caught up. If `wipe_in` is set, the
-/// learner's data directory is first moved out of the way, so that the learner starts empty.
-/// `wipe_in` is the parent of that directory.
+/// Kills and restarts a learner, and waits until it has caught up. To restart it without data, pass
+/// the parent of its data directory as `wipe_in`.
 async fn restart(synod: &mut Synod, id: u16, wipe_in: Option<&Path>, case: &Case) -> Result<()> {
-    // Dropping the process blocks until it has exited. That must not happen on this thread, because
-    // the background clients run here.
+    // Kill the process by dropping it on another thread. The drop blocks until the process has
+    // exited, which would stall the background clients on this thread.
     let killed = synod
         .processes
         .extract_if(.., |process| (process.part, process.id) == (ProcessKind::Learner, id.into()))
@@ -231,7 +231,8 @@ async fn restart(synod: &mut Synod, id: u16, wipe_in: Option<&Path>, case: &Case
     tokio::task::spawn_blocking(|| drop(killed)).await?;
 
     if let Some(dir) = wipe_in {
-        // Deleting the directory would keep the disk busy.
+        // Rename the directory instead of deleting it, because deleting would keep the disk busy
+        // during the measurement.
         std::fs::rename(dir.join(format!("l{id}")), dir.join("lost"))?;
     }
 
@@ -266,7 +267,8 @@ async fn report_impact<T>(
     Ok(())
 }
 
-/// Keeps evicting the files in these directories from the page cache, until the result is dropped.
+/// Keeps evicting the files in these directories from the page cache, until the returned handle is
+/// dropped.
 fn evict_page_cache(directories: Vec<PathBuf>) -> Sender<()> {
     let (handle, dropped) = channel();
     std::thread::spawn(move || {

@@ -1,10 +1,10 @@
-//! Measures, in a store with many keys, how long a learner takes to recover, and how much puts slow
-//! down while an empty learner fetches a snapshot.
+//! Measures two things in a store with many keys: how long a learner takes to restart, and how much
+//! puts slow down while an empty learner fetches a snapshot.
 //!
-//! First, a learner is killed, and restarts from its checkpoints. Then a load of puts runs
-//! continuously. The load begins with as many puts to random keys as there are keys, because keys
-//! that were put in order are also stored in order in memory, unlike in a real cluster. These
-//! phases follow:
+//! First, a learner is killed, and restarts from its checkpoints. Then a continuous load of puts
+//! begins. The keys were loaded in order, so they lie in order in memory, which is unrealistic. The
+//! load therefore runs for a while to mix them up, with as many random puts as there are keys.
+//! After that, these phases are measured:
 //!
 //! 1. All learners are caught up.
 //! 2. One learner has been killed, and its directory removed.
@@ -55,7 +55,8 @@ pub struct JoinConfig {
     pub case: Case,
     /// The number of sessions over which the puts are spread.
     pub sessions: usize,
-    /// The length of the phases that don't end by themselves: the phases before and after the join.
+    /// The length of the phases before and after the join. The other phases last as long as the
+    /// learner needs.
     pub window: Duration,
     /// The maximum percentage by which the rate of puts may fall. `None` means no limit.
     pub most_dip_percent: Option<u8>,

@@ -1,11 +1,15 @@
-//! The noisy-neighbour experiment, which tests fair scheduling. It measures the latency of an
-//! ordinary client while a neighbour tries to exhaust a resource, and the servers' peak memory.
+//! The noisy-neighbour experiment, which tests fair scheduling. One tenant, the *neighbour*, tries
+//! to exhaust a resource. The experiment measures the latency of another tenant, the *ordinary
+//! client*. It also measures the neighbour's throughput and the servers' peak memory.
 //!
 //! The ordinary client alternates puts and gets, with one request in flight. Each kind of noisy
-//! load gets a new cluster, in which the ordinary client first runs alone. Then the neighbour runs,
-//! while the ordinary client cycles through the phases several times, so that drift in the
-//! machine's speed affects all phases alike. With Synod's own client, the ordinary client and the
-//! neighbour are two users. At a gateway, they are two network addresses.
+//! load gets a new cluster, in which the ordinary client first runs alone. Then the neighbour
+//! starts, and the ordinary client goes through four *phases* with different request rates (see
+//! `Phase`). The phases are repeated several times, so that changes in the machine's speed affect
+//! all of them alike.
+//!
+//! With Synod's native protocol, the two tenants are two users. At a gateway, they are two network
+//! addresses.
 
 mod fixtures;
 mod gateway_client;
@@ -34,13 +38,15 @@ pub use workloads::NeighbourLoad;
 
 /// Warm-up time before the ordinary client is measured.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// The measuring time of each phase is divided into this many turns.
+/// The number of times that the phases are repeated. Each phase's measuring time is divided among
+/// these turns.
 const TURNS: u32 = 5;
 /// The ordinary client's pause between requests in [`Phase::Rare`].
 const LOW_RATE_INTERVAL: Duration = Duration::from_millis(40);
-/// The target for the share of its rate that the neighbour keeps in `Phase::Steady`.
+/// The target for the neighbour's throughput in `Phase::Steady`, as a fraction of its throughput in
+/// `Phase::Idle`.
 const MIN_KEPT_STEADY: f64 = 0.70;
-/// The target for the share of its rate that the neighbour keeps in `Phase::Rare`.
+/// The same target for `Phase::Rare`.
 const MIN_KEPT_RARE: f64 = 0.85;
 /// The target for the ordinary client's p99 latency, in milliseconds.
 const MAX_P99_MS: f64 = 20.0;
@@ -54,7 +60,8 @@ enum Phase {
     Steady,
     /// The client pauses between requests.
     Rare,
-    /// The control: the client sends requests continuously to another cluster on the same machine.
+    /// The client sends requests continuously, but to another cluster on the same machine. This
+    /// shows how much of the neighbour's slowdown is due merely to sharing the machine.
     Elsewhere,
 }
 
@@ -64,8 +71,8 @@ const PHASES: [Phase; 4] = [Phase::Idle, Phase::Steady, Phase::Rare, Phase::Else
 /// each. The clusters keep their data in `dir`.
 ///
 /// # Errors
-/// If a request of the ordinary client fails, or a process uses more than three times `held_bytes`
-/// of memory.
+/// If a request of the ordinary client fails, or a process's memory exceeds three times the
+/// `held_bytes` setting.
 pub async fn run(
     kinds: &[NeighbourLoad],
     shape: &Topology,
@@ -186,7 +193,8 @@ async fn measure(
 }
 
 /// Describes which targets a row misses, if any. `p99_ms` has the latencies of puts and gets.
-/// `steady` and `rare` are the shares of its rate that the neighbour has kept.
+/// `steady` and `rare` are the neighbour's throughput in those phases, as fractions of its
+/// throughput in `Phase::Idle`.
 fn verdict(p99_ms: [f64; 2], [steady, rare]: [f64; 2]) -> String {
     let aims = [
         ("p99", p99_ms.iter().all(|p99| *p99 < MAX_P99_MS)),
@@ -232,8 +240,8 @@ impl Ordinary {
         Ok((port, ordinary))
     }
 
-    /// Repeats a pause of `pause`, a put and a get, until `window` has passed. Appends the puts'
-    /// latencies to `times[0]`, and the gets' latencies to `times[1]`.
+    /// Sends a put and a get repeatedly until `window` has passed, and sleeps for `pause` before
+    /// each pair. Appends the puts' latencies to `times[0]`, and the gets' latencies to `times[1]`.
     async fn run(&self, window: Duration, pause: Duration, times: &mut [Vec<Duration>; 2]) -> Result<()> {
         let end = Instant::now() + window;
         loop {

@@ -1,8 +1,8 @@
 //! Measures how a server's CPU time per request grows with the amount of data or the number of
 //! clients. Each *shape* (a kind of request, with its setup) is measured at a size N and at 10 N.
 //!
-//! Each measurement starts a new cluster of one member, with etcd's flags. The member is Synod with
-//! either storage engine, or etcd.
+//! Each measurement starts a new cluster of one member, which is configured with etcd's flags.
+//! Three servers are compared: Synod with the memory engine, Synod with the disk engine, and etcd.
 
 mod member;
 mod requests;

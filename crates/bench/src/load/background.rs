@@ -45,7 +45,7 @@ struct Stats {
 }
 
 impl BackgroundLoad {
-    /// Starts one client for each request in flight of `case`. The clients are spread over
+    /// Starts `case.in_flight` clients, each with one put in flight. The clients are spread over
     /// `services`.
     pub fn start(services: &[Service], case: &Case) -> BackgroundLoad {
         let stats = Arc::new(Mutex::new(Stats {
@@ -137,8 +137,9 @@ impl BackgroundLoad {
         format!("p50 {p50:.1} ms, p99 {p99:.1} ms")
     }
 
-    /// The longest time without a reply since the last [`BackgroundLoad::reset_gap`]. This first
-    /// waits for `min`, and then until another put is answered.
+    /// Returns the longest time without a reply since the last [`BackgroundLoad::reset_gap`]. It
+    /// first sleeps for `min`, and then waits for one more reply, so that a stall in progress is
+    /// measured in full.
     ///
     /// # Errors
     /// If no put is answered for a minute.

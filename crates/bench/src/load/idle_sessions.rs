@@ -1,5 +1,6 @@
-//! Opens many idle client sessions, as a background load. Helper processes keep the sessions open,
-//! because each session has two connections, and a process has a limit on open files.
+//! Opens many idle client sessions, as a background load. The sessions are spread over several
+//! helper processes. Each session has two connections, so a single process would hit its limit on
+//! open files.
 
 use std::path::Path;
 use std::process::Command;

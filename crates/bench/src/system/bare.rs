@@ -1,11 +1,11 @@
-//! A bare pipeline: a mock system that sends the messages and does the syncs of puts, and nothing
-//! else. Its throughput is an upper bound on what this machine allows.
+//! A *bare pipeline*: a mock system that sends the same messages and does the same syncs as Synod
+//! does for a put, and nothing else. Its throughput is an upper bound on what this machine allows.
 //!
-//! A leader sends bytes to a quorum of acceptors, which write the bytes durably and acknowledge
-//! their running total. Then one learner gets the bytes, and replies to the client. The other
-//! acceptors and learners get the same bytes in larger batches, as in Synod. Each role runs in its
-//! own process, which is another instance of this program. There are no frames, checksums, keys,
-//! history, checkpoints or timers, and there is no fault tolerance.
+//! A leader sends bytes to a quorum of acceptors. They write the bytes durably, and reply with the
+//! total number of bytes that they have written. Then one learner gets the bytes, and replies to
+//! the client. The other acceptors and learners get the same bytes in larger batches, as in Synod.
+//! Each role runs in its own process, which is another instance of this program. There are no
+//! frames, checksums, keys, history, checkpoints or timers, and there is no fault tolerance.
 
 mod roles;
 

@@ -1,5 +1,5 @@
-//! Additional clients for the degradation experiment. While puts are measured, these clients watch
-//! keys, hold leases or list all keys.
+//! Additional clients for the degradation experiment, which measures how much they slow down puts.
+//! These clients watch keys, hold leases or list all keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -47,8 +47,8 @@ impl OtherClients {
         })
     }
 
-    /// Starts `count` watchers, each on one of `keys` keys. Also returns a note about their memory
-    /// cost.
+    /// Starts `count` watchers, spread evenly over `keys` keys. Also returns a line of text about
+    /// the memory that they take on the servers.
     pub(super) async fn watch(synod: &Synod, count: usize, keys: usize) -> Result<(OtherClients, String)> {
         let (mut others, before) = (OtherClients::new(synod).await?, usage(synod));
         let begin = |number: usize| {
@@ -67,7 +67,8 @@ impl OtherClients {
             });
         }
 
-        // Watches are registered in order, so once the last one gets an event, all are registered.
+        // Wait until the server has registered all watches. It registers them in order, so it is
+        // enough to add one more watch, and wait for that watch's first event.
         let mut last = others.client.watch(KeyRange::one("last"));
         last.begin().await?;
         others.client.put("last", "").await?;
@@ -77,7 +78,8 @@ impl OtherClients {
         Ok((others, format!("{count} watchers, for which the servers took {more_mib} MiB")))
     }
 
-    /// Grants `count` leases, which are renewed as usual. Also returns a note on their CPU cost.
+    /// Grants `count` leases, which the client keeps renewing. Also returns a line of text about
+    /// the CPU time that they take on the servers.
     pub(super) async fn lease(synod: &Synod, count: usize) -> Result<(OtherClients, String)> {
         let mut others = OtherClients::new(synod).await?;
         let grants = (0..count).map(|_| others.client.lease(TTL));
@@ -109,8 +111,8 @@ impl OtherClients {
         self.events.load(Relaxed)
     }
 
-    /// Waits until the watchers have received all changes so far. Returns a note with the number of
-    /// changes, and the time that the wait took.
+    /// Waits until the watchers have received all changes so far. Returns a line of text with the
+    /// number of changes, and the time that the wait took.
     pub(super) async fn wait_until_caught_up(&mut self, watchers_per_key: u64) -> Result<String> {
         let since = Instant::now();
         let last = self.client.watch(KeyRange::one("first")).begin().await?;

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 /// Pause between two syncs.
 const SYNC_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A probe that runs until this is dropped. Dropping the sender stops the thread, which returns the
-/// duration of its slowest sync.
+/// The handle of the measuring thread. The thread runs until the `Sender` is dropped, and then
+/// returns the duration of its slowest sync.
 pub(super) struct SyncProbe(Sender<()>, JoinHandle<Result<Duration>>);
 
 impl SyncProbe {

@@ -13,7 +13,7 @@ use crate::system::synod::Synod;
 
 /// Length of the sliding window in which a phase's worst throughput is measured, in seconds.
 const WORST_WINDOW_SECONDS: usize = 5;
-/// A shorter phase has no meaningful rate.
+/// A phase that is shorter than this has no meaningful rate.
 const MIN_DURATION: Duration = Duration::from_secs(5);
 /// The label of the joining learner's CPU time. The other labels come from [`ProcessKind::name`].
 const JOINER: &str = "joins";

@@ -1,5 +1,5 @@
-//! The loads that the noisy neighbour can generate. Each load repeats its requests, many at once,
-//! whether or not they succeed.
+//! The loads of the noisy-neighbour experiment, with which one tenant tries to overload a cluster.
+//! Each load repeats its requests, many at once, whether or not they succeed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,9 +51,9 @@ impl NeighbourLoad {
         )
     }
 
-    /// By how much one request raises the counter of completed requests. Concurrent lists take
-    /// turns, and all end at about the same time, so counting only whole lists would give a bursty
-    /// rate. A list therefore counts once for each of its keys.
+    /// The amount by which one request raises the counter `calls`. This is 1, except in the
+    /// `Answers` load, where each list counts once for each key that it returns. Concurrent lists
+    /// all finish at about the same time, so counting only whole lists would give a bursty rate.
     pub(super) fn counts_per_call(self) -> f64 {
         if self == NeighbourLoad::Answers { f64::from(LARGE_KEYS) } else { 1.0 }
     }

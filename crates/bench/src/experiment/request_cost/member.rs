@@ -15,7 +15,8 @@ use super::requests::{Request, put};
 use crate::process::{Process, ProcessKind, Usage, free_ports};
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a request is repeated. The member also gets this long to settle before a measurement.
+/// For how long a request is repeated. Before each measurement, the member is also left idle for
+/// this long.
 const WINDOW: Duration = Duration::from_millis(200);
 /// The largest error of [`Usage::cpu_us`]: one clock tick of user time, and one of system time.
 const TICKS_US: u64 = 20_000;
@@ -93,7 +94,8 @@ impl Member {
         request.send(&self.client).await
     }
 
-    /// Measures the cost per request of `work`, which must return the number of its requests.
+    /// Runs `work`, and returns its cost per request. `work` must return the number of requests
+    /// that it has sent.
     pub(super) async fn measure(&self, work: impl Future<Output = Result<usize>>) -> Result<Cost> {
         tokio::time::sleep(WINDOW).await;
         let pid = self.process.pid();
@@ -103,8 +105,9 @@ impl Member {
         let calls = work.await? as f64;
         let wall_ms = started_at.elapsed().as_secs_f64() * 1e3;
 
-        // The per-thread times are precise, but miss threads that have ended. The process's time
-        // includes those threads, and so serves as a lower bound.
+        // Take the larger of two measurements. The sum of the per-thread times is precise, but
+        // misses threads that have ended. The process's total time includes those threads, but is
+        // coarse, so its possible error is subtracted.
         let after = cpu_ns_by_thread(pid);
         let used_ns = after.iter().map(|(thread, ns)| ns.saturating_sub(*before.get(thread).unwrap_or(&0)));
         let min_us = Usage::of(pid).since(usage).cpu_us.saturating_sub(TICKS_US);

@@ -1,5 +1,6 @@
-//! The shapes that the request-cost experiment measures. A shape is a function that prepares a new
-//! member for a size `n`, and then measures one kind of request.
+//! The workloads of the request-cost experiment, which measures how a request's CPU time grows with
+//! a size `n`, such as the number of keys. A workload is called a *shape*. Its function prepares a
+//! new single-member cluster for the size `n`, and then measures one kind of request.
 
 use std::time::Duration;
 
@@ -33,8 +34,9 @@ pub(super) struct Shape {
     pub(super) run: for<'a> fn(&'a Member, usize) -> LocalBoxFuture<'a, Result<Cost>>,
 }
 
-/// Builds the list of shapes. Each row has a name, N with its unit, and the shape's function. The
-/// arguments in the row follow the member and the size, which every such function gets first.
+/// Builds the list of shapes. Each row has a name, the size `n` with its unit, and a function call.
+/// The function receives the member and the size, followed by the arguments that are written in the
+/// row.
 macro_rules! shapes {
     ($($name:literal, $n:literal $unit:literal => $run:ident($($argument:expr),*);)*) => {
         &[$(Shape {
@@ -141,8 +143,8 @@ async fn old_watches(member: &Member, n: usize, count: usize, keys: RangeRequest
     member.measure(resume).await
 }
 
-/// Runs `n` lists of 50 pages each, with a pause after each page, during 1 MB/s of puts. The whole
-/// run counts as one request.
+/// Runs `n` concurrent lists of 50 pages each, with a pause after each page. Meanwhile, other keys
+/// are written at 1 MB/s. The whole run counts as one request.
 async fn slow_lists(member: &Member, n: usize) -> Result<Cost> {
     const PAUSE: Duration = Duration::from_millis(100);
     fill(member, 5_000, 1_000).await?;
@@ -291,8 +293,8 @@ async fn lease_keys(member: &Member, n: usize) -> Result<Cost> {
 async fn revoke(member: &Member, n: usize) -> Result<Cost> {
     fill_lease(member, n).await?;
 
-    // Synod removes most of the keys after it has replied, so a watch waits for the deletion of the
-    // last key.
+    // Synod removes most of the keys after it has replied. To include that work, measure until a
+    // watch sees the deletion of the last key.
     let mut last = open_watches(member, vec![watch(get(key(KEYS, n - 1)))]).await?;
     receive(&mut last, 1).await?;
     let work = async {
