@@ -10,7 +10,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct DiskFullBackoff {
-    /// The time between the last attempt and the next. Absent while there is free space.
+    /// The time between the last attempt and the next. `None` unless the last attempt found the
+    /// disk full.
     delay: Option<Duration>,
 }
 

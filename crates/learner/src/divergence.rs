@@ -1,10 +1,14 @@
-//! Divergence detection: checks that all learners have the same state at the same slot (S7), and
-//! reacts if this learner's state differs from a peer's.
+//! Divergence detection: checks that all learners have the same state at the same slot (safety rule
+//! S7), and reacts if this learner's state differs from a peer's.
 //!
-//! Learners exchange their hash chains periodically. A learner that differs from a member searches
-//! for the first slot that differs. Either of the two learners may be the wrong one. So while a
-//! learner suspects divergence, it serves no client, sends no snapshot, and writes no checkpoint,
-//! because a wrong answer is worse than none. There are three outcomes:
+//! Each applied slot has a *hash chain*: one number that summarizes the log and the state up to
+//! that slot. Learners exchange some of these numbers at each tick of a timer. If they differ from
+//! those of another learner of the roster (a *member*), the learner searches for the first slot
+//! that differs.
+//!
+//! Either of the two learners may be the wrong one, so both *suspect divergence*. Such a learner
+//! serves no client, sends no snapshot, and writes no checkpoint, because a wrong answer is worse
+//! than none. There are three outcomes:
 //!
 //! 1. A majority of the learners agrees with this learner. It serves again, and logs which peer
 //!    differs.
@@ -31,15 +35,15 @@ pub(crate) use key_digests::digest_page;
 
 /// Maximum number of chains, and of requests for chains, that are read from one message.
 pub(crate) const MAX_CHAINS_PER_MESSAGE: usize = 64;
-/// A learner that must halt first searches for the first slot that differs, for at most this many
-/// ticks.
+/// Before an outvoted learner halts, it searches for the first slot that differs, in order to
+/// report it. The search may take at most this many ticks.
 const MAX_SEARCH_TICKS: u64 = 10;
 
 /// The result of comparing this learner's state with the states of the members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Verdict {
-    /// No member is known to differ, except those that the operator has overruled, or a majority
-    /// agrees with this learner.
+    /// This learner may serve. Either a majority agrees with it, or no member is known to differ.
+    /// Members whose state the operator has declared wrong are ignored.
     Consistent,
     /// The state hash differs from a peer's, and it is still unknown which state is correct.
     Suspected,
@@ -56,18 +60,19 @@ pub(crate) struct DivergenceDetector {
     comparisons: Comparisons,
     /// Ticks since this state was found to differ.
     search_ticks: u64,
-    /// The differences that were logged.
+    /// The differences that were already logged, so that each is logged only once.
     logged: Vec<(LearnerId, PeerComparison)>,
     /// The peers whose states the operator has declared wrong. A peer is removed once it agrees.
     overruled: Vec<LearnerId>,
-    /// The peer whose state the operator has declared correct, for as long as that state differs
-    /// from this learner's.
+    /// The peer whose state the operator has declared correct, if that state differs from this
+    /// learner's. This learner must then halt.
     trusted: Option<LearnerId>,
     repeats: Repeats<StateHashes>,
 }
 
 impl DivergenceDetector {
-    /// Creates a detector for a state of which only the last slot's chain is known.
+    /// Creates a detector for a state at the slot `applied`, whose hash chain is `chain`. The
+    /// chains of earlier slots are unknown.
     pub(crate) fn new(applied: Slot, chain: u64) -> DivergenceDetector {
         let (chains, comparisons) = (HashChains::new(applied, chain), Comparisons::default());
         DivergenceDetector {
@@ -90,7 +95,8 @@ impl DivergenceDetector {
         peers.iter().for_each(|(peer, slot)| self.comparisons.resume(*peer, *slot));
     }
 
-    /// The members that differ and weren't overruled, each with the lowest slot known to differ.
+    /// The members that differ from this learner, each with the lowest slot known to differ.
+    /// Members whose state the operator has declared wrong are left out.
     pub(crate) fn differing<S: Storage>(&self, state: &State<S>) -> Vec<(LearnerId, Slot)> {
         let peers = state.peers().filter(|peer| !self.overruled.contains(peer));
         peers.filter_map(|peer| Some((peer, self.comparisons.of(peer).differs?))).collect()
@@ -106,8 +112,8 @@ impl DivergenceDetector {
     ) -> bool {
         let compared = self.comparisons.of(right);
         if compared.differs.is_some() && (state.suspects_divergence || self.overruled.contains(&right)) {
-            // The trusted peer differs, so this learner is wrong. This may reverse an earlier
-            // declaration.
+            // The operator trusts a peer that differs from this learner, so this learner is wrong.
+            // That holds even if the operator has earlier declared the same peer wrong.
             (self.trusted, self.search_ticks) = (Some(right), 0);
             self.overruled.clear();
         } else if self.verdict(state) == Verdict::Suspected {
@@ -161,8 +167,9 @@ impl DivergenceDetector {
             let requested = self.comparisons.probes(peer, &self.chains);
             let hashes = StateHashes { told: sent, asked: requested };
 
-            // Keep sending until the peer is known to agree, because a peer that is catching up can
-            // compare these chains only once it has reached their slots.
+            // Repeat the message at every tick until the peer is known to agree. A peer that is
+            // catching up can compare these chains only once it has reached their slots, so it
+            // needs them again later.
             let agrees = differs.is_none() && self.comparisons.of(peer).equal >= self.chains.last_slot();
             let is_due =
                 !agrees || self.repeats.on_tick(peer, &hashes, state.config.tuning.times.subscribe_ms);
@@ -226,8 +233,8 @@ impl DivergenceDetector {
         }
 
         let is_due = match self.trusted {
-            // Wait for two ticks, so that the daemon can record the operator's decision on disk in
-            // between.
+            // Halt only after two ticks, which gives the daemon time to record the operator's
+            // decision on disk.
             Some(_) => self.search_ticks >= 2,
             None => self.is_search_over(state) || self.search_ticks >= MAX_SEARCH_TICKS,
         };

@@ -1,9 +1,12 @@
 //! MVCC history: this learner's recent changes, in revision order.
 //!
 //! Watches, range queries at older revisions and [history fetches](fetch) all read from the
-//! history. It is local, not replicated state, so learners retain different amounts. A snapshot
-//! contains no history, so a [backfill] follows each snapshot. A revision that isn't retained is
-//! refused, never skipped (D9).
+//! history. It is stored as a sequence of *pages*. It is not replicated state, so different
+//! learners retain different amounts. A request for a revision that isn't retained is refused, so
+//! that a client never silently misses changes (rule D9).
+//!
+//! A peer's snapshot contains no history. So after installing one, the learner fetches the older
+//! changes from its peers, in a [backfill].
 
 mod backfill;
 mod fetch;
@@ -27,14 +30,16 @@ pub(crate) use scan::{
     cursor_after, defer_miss, hide_compacted, max_scan_bytes, read_error_result, unchanged_until,
 };
 
-/// A learner's `History`, with the state of its backfill and of its archivers. It dereferences to
-/// the `History` for reading.
+/// A learner's `History`, together with the state of its backfill and the read positions of its
+/// archivers. It dereferences to the `History` for reading.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalHistory {
     history: History,
-    /// For each connected archiver, the end of the last page that was sent to it.
+    /// For each connected archiver (a client that copies the history to an archive), the end of the
+    /// last page that was sent to it.
     page_cursors: BTreeMap<ClientId, EntryOffset>,
-    /// `None` unless the host has enabled backfill, which needs a store that accepts older pages.
+    /// `None` until `enable_backfill` is called. A backfill needs a history store to which older
+    /// pages can be prepended.
     backfill: Option<Backfill>,
 }
 
@@ -54,15 +59,15 @@ impl LocalHistory {
         self.history.attach_store(store, resume);
     }
 
-    /// Enables filling the attached store with older pages from the peers' histories.
+    /// Starts a backfill, which prepends older pages from the peers' histories to the store.
     pub(crate) fn enable_backfill<S: Storage>(&mut self, state: &mut State<S>) {
         let machine = &state.machine;
         if machine.applied() == Slot::ZERO {
             return self.begin_backfill(Readiness::Fetching(0), state);
         }
 
-        // Older pages must connect to an existing page, so create one if the store has lost all of
-        // its pages.
+        // A backfill prepends pages to the oldest stored page. So create a first page if the store
+        // has lost all of its pages.
         if self.history.older_end().is_none() {
             self.history.close_page(machine.state_hash());
         }
@@ -70,8 +75,9 @@ impl LocalHistory {
     }
 
     fn begin_backfill<S: Storage>(&mut self, readiness: Readiness, state: &mut State<S>) {
-        // This learner may not have applied the last compaction itself, but a backfill must not
-        // bring back compacted revisions (D9).
+        // Tell the history about the last compaction, so that the backfill doesn't bring back
+        // compacted revisions (D9). The history may not know of it, for example if a snapshot has
+        // skipped that command.
         self.history.compact(state.machine.compacted());
         let backfill = self.backfill.insert(Backfill::new(readiness));
         state.expects_history = backfill.is_under_way(&self.history, state);
@@ -113,7 +119,8 @@ impl LocalHistory {
         Some(self.backfill.as_ref()?.extent(&self.history, state))
     }
 
-    /// Begins a slot with this value. Returns the history in which to record the slot's changes.
+    /// Begins to record the slot that has this value. Returns the history to which the slot's
+    /// changes must be appended.
     #[inline]
     pub(crate) fn begin_slot(&mut self, value: &Value) -> &mut History {
         self.history.begin_slot(value.bytes());
@@ -141,14 +148,14 @@ impl LocalHistory {
         self.history.close_page(state_hash);
     }
 
-    /// Sets the oldest revision that a list in progress reads, so that the history retains the
-    /// changes after it.
+    /// Makes the history retain the changes after the revision `oldest`, because a paginated list
+    /// is still being read at that revision.
     pub(crate) fn keep_for_lists(&mut self, oldest: Option<Revision>) {
         self.history.keep_for_lists(oldest);
     }
 
-    /// Polls a congested store, after the learner has waited `waited_ms` for it. Returns whether
-    /// the learner must keep waiting.
+    /// Checks whether the history store is still too far behind with its writes. The learner has
+    /// paused for `waited_ms` since the last check. Returns whether it must keep waiting.
     pub(crate) fn wait_for_store(&mut self, waited_ms: u64) -> bool {
         self.history.poll_store(waited_ms);
         self.history.is_congested()
@@ -158,8 +165,9 @@ impl LocalHistory {
         self.page_cursors.remove(&client);
     }
 
-    /// Collects about `max_bytes` of the keys under the oldest range tombstone, and records their
-    /// deletion. Returns the number of keys under that tombstone once it is known.
+    /// Continues a large range delete: processes about `max_bytes` of the keys that the oldest
+    /// range tombstone hides, and records their deletion in the history. Returns the total number
+    /// of those keys once they have all been counted.
     pub(crate) fn record_collection<S: Storage>(
         &mut self,
         machine: &mut StateMachine<S>,

@@ -1,6 +1,6 @@
-//! The `Learner` type, which holds all subsystems, and the methods that its host (the daemon or the
-//! simulator) calls between batches of events. They start the learner, hand out its checkpoints,
-//! and expose what must survive a restart. `lib.rs` routes the events.
+//! The `Learner` type, which holds all subsystems. This file also has the methods that the daemon
+//! or the simulator calls between batches of events, for example to get the next checkpoint that
+//! must be written. The events themselves are handled in `lib.rs`.
 
 use std::sync::Arc;
 
@@ -105,8 +105,8 @@ impl<S: Storage> Learner<S> {
         &self.history
     }
 
-    /// Keeps the history in this store, whose pages end at `resume`. Call this before the learner
-    /// starts.
+    /// Keeps the history in this on-disk store. `resume` describes the position at which the stored
+    /// history ends. Call this before the learner starts.
     pub fn keep_history_on(&mut self, store: Arc<dyn HistoryStore>, resume: ResumeState) {
         self.history.attach_store(store, resume);
     }
@@ -118,8 +118,9 @@ impl<S: Storage> Learner<S> {
         self.history.enable_backfill(&mut self.state);
     }
 
-    /// Whether a backfill may begin. Fetching and saving the keys has priority on the network and
-    /// the disk.
+    /// Whether a backfill, which fetches older history from peers, may begin. It must wait until
+    /// the keys themselves have been fetched and saved, because they have priority on the network
+    /// and the disk.
     pub(crate) fn readiness_for_backfill(&self) -> Readiness {
         let applied = self.state.machine.applied();
         let transfer = self.snapshot_receiver.status();
@@ -127,7 +128,9 @@ impl<S: Storage> Learner<S> {
         if transfer.is_some() || applied == Slot::ZERO {
             Readiness::Fetching(transfer.map_or(0, |transfer| transfer.bytes))
         } else if is_unsaved && (self.checkpoints.is_disk_full() || self.state.suspects_divergence) {
-            // No checkpoint can be written, so newly applied slots must not count as progress.
+            // The backfill waits for a checkpoint that can't be written. Report the synced slot,
+            // which stays the same, so that the backfill counts as stalled even though slots are
+            // applied.
             Readiness::Behind(self.checkpoints.synced())
         } else if is_unsaved && self.checkpoints.is_writing() {
             Readiness::Saving
@@ -138,8 +141,8 @@ impl<S: Storage> Learner<S> {
         }
     }
 
-    /// Enables periodic checkpoints, and passes in what the previous incarnation has recorded. Call
-    /// this before the learner starts.
+    /// Passes in what the learner recorded before its restart, and enables periodic checkpoints.
+    /// Call this before the learner starts.
     pub fn resume(&mut self, restart: Restart) {
         self.checkpoints.enable_timer(&self.state.config.tuning);
         self.state.remembered = restart.members;
@@ -225,14 +228,14 @@ impl<S: Storage> Learner<S> {
     }
 
     /// Whether both the state and its last checkpoint have reached this cluster version. Always
-    /// true below version 3.
+    /// true for versions 1 and 2, which the state doesn't record.
     pub fn has_checkpointed(&self, version: ClusterVersion) -> bool {
         version < ClusterVersion::V3
             || (self.state.machine.cluster_version() >= Some(version) && self.checkpoints.has_version())
     }
 
-    /// The peers whose hash chains differ from this learner's, each with the lowest slot known to
-    /// differ (S7). The list is empty unless this learner suspects that its own state has diverged.
+    /// The peers whose state hashes differ from this learner's, each with the lowest slot known to
+    /// differ. The list is empty unless this learner suspects that its own state has diverged.
     pub fn suspected_divergence(&self) -> Vec<(LearnerId, Slot)> {
         if self.state.suspects_divergence { self.divergence.differing(&self.state) } else { Vec::new() }
     }
@@ -243,13 +246,14 @@ impl<S: Storage> Learner<S> {
         self.divergence.is_declared_wrong()
     }
 
-    /// Resumes a [`Learner::suspected_divergence`] after a restart.
+    /// Restores the result of [`Learner::suspected_divergence`] from before a restart, so that the
+    /// learner keeps suspecting its state.
     pub fn suspect_divergence(&mut self, peers: &[(LearnerId, Slot)]) {
         self.divergence.resume(peers);
         self.state.suspects_divergence |= !peers.is_empty();
     }
 
-    /// Whether the learner needs an empty storage in which to build a peer's snapshot.
+    /// Whether the learner needs an empty storage into which it can load a peer's snapshot.
     pub fn needs_storage(&self) -> bool {
         self.snapshot_receiver.needs_storage()
     }

@@ -1,22 +1,22 @@
-//! Lease expiry: proposes to end the leases that weren't renewed in time, counted in ticks of a
-//! timer.
+//! Lease expiry: proposes to end the leases that weren't renewed in time.
 //!
-//! Expiry needs no common clock: each learner has its own timer. If enough ticks in a row after the
-//! first have seen the same last renewal, the learner proposes to end the lease. The command takes
-//! effect only if that renewal is still the last. A process that was paused counts one tick,
-//! however long the pause was.
+//! Expiry needs no common clock, because each learner counts the ticks of its own timer. A lease's
+//! *age* is the number of ticks since the learner first saw its last renewal. When the age covers
+//! the time to live, the learner proposes to end the lease. The command takes effect only if that
+//! renewal is still the last. A paused process counts one tick, however long the pause was.
 //!
-//! So no lease ends early (D24). The learner sees a renewal only after it was sent, and then counts
-//! a sixteenth more than the time to live. A lease lives for its whole time after its last
-//! acknowledged renewal was sent, if the learner's clock is at most a sixteenth too fast.
+//! A lease never expires early (rule D24). The learner starts to count only after the client has
+//! sent the renewal, and it counts a sixteenth more than the time to live. That margin covers a
+//! learner's clock that runs up to a sixteenth too fast.
 //!
-//! Nobody can renew a lease while no leader takes commands, so that time doesn't count. After an
-//! [`Outage`], each lease has its whole time again. A quick change of leaders is no outage, nor is
-//! a pause that slow disks explain: frequent ones would keep the leases of dead holders for ever.
+//! Clients can't renew leases while no leader accepts commands, so that time doesn't count. If it
+//! lasts long, it is an [`Outage`], after which every lease has its full time to live again. A
+//! quick change of leaders is not an outage, and neither is a delay that slow disks explain. Those
+//! may be frequent, and would then keep the leases of dead clients alive forever.
 //!
-//! A learner that was restarted, paused or cut off has missed ticks although leases could be
-//! renewed. It takes them over from its peers (see [`Ages`]), so only an outage that all learners
-//! see extends a lease.
+//! A learner that was restarted, paused or partitioned has missed ticks during which leases could
+//! be renewed. It adopts the ages that its peers have counted (see [`Ages`]). So an outage extends
+//! a lease only if all learners see that outage.
 
 use synod_protocol::command::Command;
 use synod_protocol::metamorphic::Cap;
@@ -31,12 +31,13 @@ use crate::timer::{Out, Timer};
 
 /// Milliseconds between two ticks.
 const TICK_MS: u64 = 250;
-/// Ticks in a row without a leader that make an outage.
+/// This many consecutive ticks without a leader are an outage. With slow disks, it takes more.
 const OUTAGE_TICKS: u8 = 3;
-/// Maximum number of marks that are sent to a peer.
+/// Maximum number of marks (see `Ages`) that are sent to a peer.
 const MAX_SENT_MARKS: Cap<usize> = Cap::size(1_024, 1..=3);
 
-/// Ticks for which a lease with this time to live must be idle before it expires (D24).
+/// The age, in ticks, at which a lease with this time to live expires. It includes the margin for
+/// fast clocks.
 fn ttl_ticks(ttl_ms: u64) -> u64 {
     ttl_ms.saturating_add(ttl_ms.div_ceil(16)).div_ceil(TICK_MS)
 }
@@ -45,37 +46,41 @@ fn ttl_ticks(ttl_ms: u64) -> u64 {
 pub(crate) struct LeaseExpiry {
     ages: Ages,
     outage: Outage,
-    /// The leader's ballot and chosen prefix when it last reported that writes are stalled.
+    /// The leader's ballot and chosen prefix when it reported that writes are stalled, because
+    /// votes are overdue. `None` once it, or a later leader, has made progress.
     stalled_at: Option<(Ballot, Slot)>,
     /// The timer runs only while there are leases.
     is_timer_set: bool,
 }
 
 impl LeaseExpiry {
-    /// Milliseconds that were counted since a lease's last renewal.
+    /// A lease's age in milliseconds.
     pub(crate) fn idle_ms(&self, lease: &Lease) -> u64 {
         self.ages.ticks(lease).saturating_mul(TICK_MS)
     }
 
-    /// The leader was heard with this ballot and chosen prefix. While disks are full, it takes no
-    /// renewals.
+    /// Records a message from the leader. `progress` is its ballot and chosen prefix. `has_space`
+    /// is false if full disks keep the leader from accepting renewals.
     #[inline]
     pub(crate) fn on_leader_heard(&mut self, progress: (Ballot, Slot), has_space: bool) {
         self.stalled_at.take_if(|stalled_at| progress > *stalled_at);
         self.outage.on_leader_heard(has_space);
     }
 
-    /// The leader gets no votes. No tick counts until it, or a later leader, makes progress.
+    /// Records the leader's report that writes are stalled. Clients can't renew leases then, so no
+    /// tick counts until this leader or a later one makes progress.
     pub(crate) fn on_writes_stalled(&mut self, ballot: Ballot, chosen: Slot) {
         self.stalled_at = Some((ballot, chosen));
     }
 
-    /// The periodic subscription is due, by which the leader's silence is measured.
+    /// Called every `subscribe_ms`, when the learner repeats its subscription to the leader's log.
+    /// These intervals measure how long the leader has been silent.
     pub(crate) fn on_subscribe_tick<S: Storage>(&mut self, state: &State<S>) {
         self.outage.on_subscribe_tick(!state.machine.leases().is_empty());
     }
 
-    /// Proposes to end the expired leases. Each tick proposes them again until they are gone.
+    /// Counts one tick, and proposes to end the expired leases. Each tick repeats the proposal
+    /// until they have ended.
     pub(crate) fn on_tick<S: Storage>(
         &mut self,
         forwarder: &mut Forwarder,
@@ -88,8 +93,8 @@ impl LeaseExpiry {
             return;
         }
 
-        // A stall only pauses the count. If it restarted the count, as an outage does, frequent
-        // stalls would keep abandoned leases alive.
+        // A stall of writes only pauses the count. If it reset the count, as an outage does,
+        // frequent stalls would keep abandoned leases alive.
         if self.stalled_at.is_some() {
             return;
         }
@@ -99,7 +104,8 @@ impl LeaseExpiry {
         forwarder.propose(&commands.collect::<Vec<_>>(), state, effects);
     }
 
-    /// Sets the timer if there are leases, and asks the peers what they have counted.
+    /// Sets the timer if it isn't running and there is anything to count. In that case, also asks
+    /// the peers for the ages that they have counted.
     #[inline]
     pub(crate) fn end_of_batch<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         if !(self.is_timer_set || state.machine.leases().is_empty() && self.ages.is_empty()) {
@@ -114,20 +120,20 @@ impl LeaseExpiry {
         effects.set_timer(Timer::Lapse, Delay::exactly(TICK_MS));
     }
 
-    /// Distinguishes this learner's requests from those of an earlier incarnation, or from before
-    /// an outage.
+    /// The id of a request for a peer's ages. It changes with each restart and each outage, so that
+    /// replies to older requests are ignored.
     fn request_id<S: Storage>(&self, state: &State<S>) -> u64 {
         state.config.life.wrapping_add(self.outage.resets)
     }
 
-    /// Asks a peer for the ages of leases, if there are any.
+    /// Asks a peer for the ages of leases, if this learner is counting any.
     pub(crate) fn request_ages<S: Storage>(&self, peer: LearnerId, state: &State<S>, effects: &mut Out) {
         if self.is_timer_set && state.rosters.now.contains(peer) {
             effects.send_control(peer, Control::AskLeaseAges(self.request_id(state)));
         }
     }
 
-    /// Sends a peer the ages of leases, or takes over what the peer has counted.
+    /// Answers a peer's request for the ages of leases, or merges the ages in a peer's reply.
     pub(crate) fn on_peer_control<S: Storage>(
         &mut self,
         from: LearnerId,
@@ -137,7 +143,8 @@ impl LeaseExpiry {
     ) {
         let has_ages = !self.ages.is_empty();
         match control {
-            // Without a leader an outage may have begun, which makes the ages void.
+            // Reply only if a leader accepts renewals and no outage is about to be detected. An
+            // outage resets the ages, so the peer would adopt ages that are too high.
             Control::AskLeaseAges(request)
                 if has_ages && self.outage.is_over(state.leader().is_some()) && !self.outage.is_pending() =>
             {
@@ -146,7 +153,8 @@ impl LeaseExpiry {
             Control::LeaseAges(request, marks)
                 if request == self.request_id(state) && state.rosters.now.contains(from) =>
             {
-                // With nothing counted yet, restarting the timer costs nothing and saves a tick.
+                // If this learner has counted nothing yet, restart its timer. That loses nothing,
+                // and `merge` then needn't deduct a tick from the peer's ages.
                 self.ages.merge(&marks, !has_ages);
                 if !has_ages {
                     self.set_timer(effects);
@@ -163,15 +171,15 @@ impl LeaseExpiry {
     }
 }
 
-/// Detects the times in which leases can't be renewed.
+/// Detects the periods in which leases can't be renewed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Outage {
-    /// Subscription ticks since a leader that takes renewals was heard. It sends several heartbeats
-    /// between two of them.
+    /// The number of subscription intervals (`subscribe_ms`) since the last message from a leader
+    /// that accepts renewals. A healthy leader sends several heartbeats in each interval.
     silent_subscriptions: u8,
-    /// Ticks in a row that didn't count.
+    /// The number of consecutive ticks that didn't count, because no leader accepted renewals.
     missed_ticks: u8,
-    /// How often the ages were reset. A peer's reply to a request from before a reset is too old.
+    /// How many times an outage has reset the ages. It is part of `request_id`.
     resets: u64,
 }
 
@@ -182,26 +190,29 @@ impl Outage {
         }
     }
 
-    /// The leader's silence matters only if there are leases.
+    /// Counts one subscription interval. The leader's silence is counted only while there are
+    /// leases.
     fn on_subscribe_tick(&mut self, has_leases: bool) {
         self.silent_subscriptions = self.silent_subscriptions.saturating_add(has_leases.into());
     }
 
-    /// Whether a leader takes renewals now.
+    /// Whether a leader currently accepts renewals.
     fn is_over(&self, has_leader: bool) -> bool {
         has_leader && self.silent_subscriptions < 2
     }
 
-    /// Whether the next tick may find that the pause before it was an outage.
+    /// Whether so many ticks were missed that the next tick may declare an outage.
     fn is_pending(&self) -> bool {
         self.missed_ticks >= OUTAGE_TICKS
     }
 
-    /// Whether this tick counts. After an outage, forgets what earlier ticks have counted.
+    /// Whether this tick counts towards the ages of leases. Resets the ages if there was an outage.
     fn tick_counts(&mut self, has_leader: bool, disk_delay_ms: u64, ages: &mut Ages) -> bool {
         let counts = self.is_over(has_leader);
 
-        // Acceptors tell of a slow sync only after it. An election waits for their disks twice.
+        // Slow disks can explain a pause of twice their delay, because an election waits for the
+        // acceptors' disks twice. While the pause lasts, assume the maximum delay, because
+        // acceptors report a slow sync only after it has finished.
         let explained_ms = 2 * if counts { disk_delay_ms } else { MAX_DISK_DELAY.as_millis() as u64 };
         let is_outage = u64::from(self.missed_ticks) >= u64::from(OUTAGE_TICKS) + explained_ms / TICK_MS;
         self.missed_ticks = if counts { 0 } else { self.missed_ticks.saturating_add(1) };
@@ -214,14 +225,19 @@ impl Outage {
     }
 }
 
-/// How many ticks ago slots were applied, which is the age of the renewals in them.
+/// Tracks how many ticks ago slots were applied. That gives the age of each lease, because a lease
+/// records the slot of its last renewal.
 ///
-/// A mark `(slot, ticks)` says that every slot up to `slot` was chosen at least `ticks` counted
-/// ticks ago. That is true whichever learner counted them, so learners merge each other's marks. A
-/// peer's mark makes no lease end sooner than that peer would have ended it.
+/// A *mark* `(slot, ticks)` says that every slot up to `slot` was chosen at least `ticks` counted
+/// ticks ago. For example, with the marks `(10, 8)` and `(20, 3)`, a lease that was renewed in slot
+/// 15 has the age 3.
+///
+/// A mark is true whichever learner has counted it, so learners merge each other's marks. A peer's
+/// mark never ends a lease sooner than that peer would have ended it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Ages {
-    /// Slots rise and ticks fall. After a tick, only marks that a lease needs are left.
+    /// The marks, with ascending slots and descending ticks. Each tick drops the marks that no
+    /// lease needs.
     marks: Vec<(Slot, u64)>,
 }
 
@@ -242,7 +258,8 @@ impl Ages {
         self.mark_of(lease).map_or(0, |index| self.marks[index].1)
     }
 
-    /// Counts one tick. Returns the leases that weren't renewed in time, with their last renewals.
+    /// Counts one tick. Returns the leases that weren't renewed in time, each with the slot of its
+    /// last renewal.
     fn count_tick<Id>(
         &mut self,
         applied: Slot,
@@ -252,7 +269,9 @@ impl Ages {
         if self.marks.last().is_none_or(|(last, _)| *last < applied) {
             self.marks.push((applied, 0));
         }
-        // A peer's mark above the applied slot is for leases that this learner has yet to see.
+
+        // Keep a peer's marks above the applied slot. They are for renewals that this learner
+        // hasn't applied yet.
         let mut is_needed: Vec<bool> = self.marks.iter().map(|(slot, _)| *slot > applied).collect();
         let mut expired = Vec::new();
         for (id, lease) in leases {
@@ -262,24 +281,29 @@ impl Ages {
                 expired.push((id, lease.renewed));
             }
         }
+
         let mut is_needed = is_needed.into_iter();
         self.marks.retain(|_| is_needed.next() == Some(true));
         expired
     }
 
-    /// The marks for a peer. Leaving some out only makes leases look younger.
+    /// The marks to send to a peer. If there are too many, some are left out. That is safe, because
+    /// it only makes leases look younger.
     fn to_send(&self) -> Vec<(Slot, u64)> {
         let step = self.marks.len().div_ceil(MAX_SENT_MARKS.get()).max(1);
         self.marks.iter().rev().step_by(step).copied().collect()
     }
 
-    /// Merges a peer's marks. Unless the tick timer starts anew, the next tick may come at once
-    /// and must not add to them (D24).
+    /// Merges a peer's marks. Unless the caller restarts the timer, one tick is deducted from each.
+    /// This learner's next tick may come immediately, and would otherwise count time that hasn't
+    /// passed (D24).
     fn merge(&mut self, marks: &[(Slot, u64)], restarts_timer: bool) {
         let discount = u64::from(!restarts_timer);
         self.marks
             .extend(marks.iter().filter_map(|(slot, ticks)| Some((*slot, ticks.checked_sub(discount)?))));
-        // From the newest slot down, a mark adds something only if it is older than all before it.
+
+        // Going from the highest slot down, keep a mark only if it has more ticks than the marks
+        // before it. Otherwise those marks already imply it.
         self.marks.sort_unstable_by(|one, other| other.cmp(one));
         self.marks.dedup_by(|(_, ticks), (_, kept)| ticks <= kept);
         self.marks.reverse();

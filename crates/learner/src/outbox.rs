@@ -1,8 +1,9 @@
-//! Collects the replies to clients during one batch, and groups them into one message for each
-//! client and kind of reply. Replies that don't fit one frame are split into several messages.
+//! Collects the replies to clients while the learner handles one batch of events, and sends them at
+//! the end of the batch. They are grouped into one message for each client and kind of reply.
+//! Replies that don't fit one frame are split into several messages.
 //!
-//! The outbox is flushed at the end of each batch. The replies to one client's gets are limited in
-//! size, and further gets are answered with Busy (I14).
+//! The replies to one client's gets have a size limit per batch. Further gets are answered with
+//! `Busy` (I14: memory is bounded).
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ const MAX_REPLY_BYTES: u64 = 64;
 /// The replies to one client's gets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct GetReplies {
-    /// Complete frames.
+    /// The frames that are full. The frame that is still being filled is `open`.
     closed: Vec<ReadReplies>,
     /// The bytes of the frames in `closed`.
     closed_bytes: u64,

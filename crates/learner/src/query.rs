@@ -32,8 +32,8 @@ pub(crate) fn send_result<S: Storage>(
     effects.send(client, ToClient::Seen(QueryReply { id, slot: state.machine.applied(), sight: result }));
 }
 
-/// Truncates range bounds that are longer than any key, to bound memory (I14). The range still
-/// contains the same keys.
+/// Truncates range bounds that are longer than any key can be, so that they take bounded memory.
+/// The range still contains the same keys.
 pub(crate) fn truncate_bounds<S: Storage>(keys: &mut KeyRange, state: &State<S>) {
     let max_bytes = state.config.limits.key_bytes.max(MIN_BOUND_BYTES) as usize + 1;
     for bound in keys.end.iter_mut().chain([&mut keys.first]).filter(|bound| bound.len() > max_bytes) {
@@ -41,13 +41,15 @@ pub(crate) fn truncate_bounds<S: Storage>(keys: &mut KeyRange, state: &State<S>)
     }
 }
 
-/// Reports to a backup client or an archiver that its request must wait for tombstone collection.
+/// Tells a client that is fetching a backup or archiving the history why it has to wait: the
+/// learner is still removing the keys of a large range delete.
 pub(crate) fn report_range_delete(client: ClientId, effects: &mut Out) {
     let report = StallReport::new("range_delete", "it is still removing the keys of a large delete");
     effects.send_control(client, Control::Stall(report));
 }
 
-/// Reports to a backup client or an archiver that its request must wait for the end of a restore.
+/// Tells a client that is fetching a backup or archiving the history why it has to wait: a backup
+/// is being restored into this cluster.
 pub(crate) fn report_loading(client: ClientId, effects: &mut Out) {
     let report = StallReport::new("loading", "a backup is being restored into the cluster");
     effects.send_control(client, Control::Stall(report));

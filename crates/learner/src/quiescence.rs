@@ -1,12 +1,15 @@
-//! Reduces an idle learner's traffic, as its part of
-//! [quiescence](synod_protocol::transport#quiescence). A subscription or a message with hash chains
-//! is repeated less often once its content has stopped changing.
+//! Reduces the periodic messages of an idle learner. This is the learner's part of
+//! [quiescence](synod_protocol::transport#quiescence), which lets idle connections go quiet.
+//!
+//! A learner periodically sends its subscription to the proposers, and its state hashes to other
+//! learners. Such a message is repeated less often once its content has stopped changing.
 
 use std::collections::BTreeMap;
 
 use synod_protocol::NodeId;
 
-/// An unchanged message is sent at every tick for this long, and afterwards once per this interval.
+/// A new message is sent at every tick for this many milliseconds. If it stays unchanged, it is
+/// then repeated only at this interval.
 const REPEAT_MS: u64 = 1_000;
 
 /// Decides at which ticks a periodic message is sent.
@@ -21,8 +24,8 @@ impl<M: Clone + PartialEq> Repeats<M> {
         Repeats { latest: BTreeMap::new() }
     }
 
-    /// Sets whether a connection that has just opened or closed allows quiescence. The last message
-    /// is forgotten, because the peer may have restarted and lost it.
+    /// Sets whether the connection to `peer` allows quiescence. Call this when the connection opens
+    /// or closes. The last message is forgotten, because the peer may have restarted and lost it.
     pub(crate) fn allow(&mut self, peer: NodeId, is_allowed: bool) {
         if is_allowed {
             self.latest.insert(peer, None);

@@ -1,14 +1,18 @@
-//! Range deletes: paces the collection of [range tombstones](synod_store::RangeDeleteStorage), and
-//! tracks the requests that wait for the collection.
+//! Paces the background work of large range deletes, and tracks the requests that wait for it.
 //!
-//! A large delete hides its keys immediately under a range tombstone, like RocksDB's DeleteRange.
-//! The keys are then *collected*, that is, counted and removed, a part at a time between other
-//! slots. The deleting client waits for the [number of keys](results). Checkpoints and new
-//! snapshots wait for the end of the collection. Later changes can't enter the history before the
-//! deleted keys, so they wait in memory, and writes are rate-limited to bound that memory (I14).
+//! A large delete only adds a [range tombstone](synod_store::RangeDeleteStorage), which hides its
+//! keys immediately, like RocksDB's DeleteRange. The keys are then *collected*, that is, counted
+//! and removed. Each tick of a timer collects one part of them, while later slots keep being
+//! applied. Several things have to wait for the collection:
 //!
-//! The collection timer has two more uses. It ends the wait for a congested history store, and it
-//! paces writers while the storage is short of memory.
+//! - The deleting client waits for the [number of deleted keys](results).
+//! - Checkpoints and new snapshots can't begin.
+//! - Later changes wait in memory, because the deletes must enter the history first. Writes are
+//!   rate-limited to bound that memory (invariant I14).
+//!
+//! The same timer has two unrelated uses. If the history is written to disk too slowly, the timer
+//! checks when the learner may continue. If unsaved changes are filling the storage's memory, the
+//! timer rate-limits writes until a checkpoint is durable.
 
 mod results;
 
@@ -25,15 +29,18 @@ use crate::query::report_range_delete;
 use crate::timer::{Out, Timer};
 pub(crate) use results::DeleteResults;
 
-/// Bytes of later changes that may wait in memory for a collection. Beyond this limit, the apply
-/// loop stalls (I14). Writes are throttled once the applied slots amount to a sixth of the limit,
-/// and stop at half of it.
+/// The most bytes of later changes that may wait in memory for a collection. Beyond this limit, the
+/// apply loop stalls (I14).
+///
+/// Writes slow down earlier, based on the size of the slots applied during the collection. They are
+/// rate-limited once those slots amount to a sixth of this limit, and stop at half of it.
 pub(crate) const MAX_DEFERRED_BYTES: Cap<u64> = Cap::size(48 << 20, 1..=12_000);
 /// Milliseconds between two collection ticks.
 const TICK_MS: u64 = 1;
-/// Milliseconds between two ticks while the history store lags behind.
+/// Milliseconds between two ticks while the history grows faster than it is written to disk.
 const BACKLOGGED_TICK_MS: u64 = 20;
-/// Bytes of slots that may be applied ahead of the rate limit while the storage is short of memory.
+/// While the storage is short of memory, this many bytes of slots may be applied in a burst, before
+/// the rate limit takes effect.
 const BURST_BYTES: u64 = 256 << 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -43,10 +50,11 @@ pub(crate) struct TombstoneCollector {
     applied_bytes: u64,
     /// Whether a slot was applied since the last call of `part_bytes`.
     has_applied: bool,
-    /// Bytes of slots that ticks have granted, on top of the initial allowance.
+    /// The additional bytes of slots that ticks have allowed during the current collection. They
+    /// come on top of the initial sixth of `MAX_DEFERRED_BYTES`.
     granted_bytes: u64,
-    /// Bytes of slots that were applied ahead of the rate limit, while the storage is short of
-    /// memory.
+    /// Bytes of slots that were applied while the storage was short of memory. Each tick reduces
+    /// this number. Writes wait while it exceeds `BURST_BYTES`.
     burst_bytes: u64,
     /// Requests for a new snapshot, which wait until all tombstones are collected.
     deferred_fetches: BTreeMap<NodeId, SnapshotFetch>,
@@ -72,9 +80,9 @@ impl TombstoneCollector {
         }
     }
 
-    /// Lifts the pacing for a storage that is short of memory. That pacing bridges the time until a
-    /// checkpoint is durable. If the disk is too full for checkpoints, it would only hide that the
-    /// storage is filling up.
+    /// Lifts the rate limit that applies while the storage is short of memory. Its purpose is to
+    /// gain time until a checkpoint is durable. If the disk is too full for a checkpoint, the limit
+    /// would only hide that the storage is filling up.
     pub(crate) fn on_disk_full(&mut self) {
         self.burst_bytes = 0;
     }
@@ -128,8 +136,8 @@ impl TombstoneCollector {
         }
     }
 
-    /// Collects one part, and grants writers more bytes. Once all tombstones are collected, returns
-    /// the deferred snapshot requests.
+    /// Collects one part of the keys, and allows more slots to be applied. Once all tombstones are
+    /// collected, returns the deferred snapshot requests.
     pub(crate) fn on_tick<S: Storage>(
         &mut self,
         machine: &mut StateMachine<S>,
@@ -157,9 +165,11 @@ impl TombstoneCollector {
         std::mem::take(&mut self.deferred_fetches)
     }
 
-    /// Allows further slots to use a small share of the remaining memory, so that writers slow down
-    /// but don't stop. The deferred changes of a slot take about twice its size, because they
-    /// contain both the new and the old values.
+    /// Allows more slots to be applied, under both rate limits. Each tick grants a small share of
+    /// the memory that is left, so that writers slow down gradually instead of stopping.
+    ///
+    /// During a collection, slots may total only half of `MAX_DEFERRED_BYTES`. A slot's changes
+    /// take about twice the slot's size, because they contain both the new and the old values.
     fn grant(&mut self, scarce_bytes: Option<u64>, elapsed_ms: u64) {
         let share_bytes = scarce_bytes.map_or(u64::MAX, |bytes| (bytes / 2_048).max(1 << 10) * elapsed_ms);
         self.burst_bytes = self.burst_bytes.saturating_sub(share_bytes);
@@ -168,9 +178,9 @@ impl TombstoneCollector {
         }
     }
 
-    /// Bytes to collect in the next part. Parts are smaller while clients write. But those clients'
-    /// changes and the next checkpoint wait for the end of the collection, so the parts grow with
-    /// the deferred bytes.
+    /// Bytes of keys to collect in the next part. Parts start smaller while clients are writing, so
+    /// that they delay those clients less. They grow with the changes that wait in memory, because
+    /// those changes and the next checkpoint need the collection to end.
     fn part_bytes(&mut self, chunk_bytes: u64, deferred_bytes: u64) -> u64 {
         let min_bytes = chunk_bytes / if std::mem::take(&mut self.has_applied) { 8 } else { 2 };
         min_bytes + self.applied_bytes.max(deferred_bytes / 2) / 16

@@ -1,7 +1,8 @@
-//! Reads: gets of single keys and range queries, each either linearizable (S10) or stale.
+//! Reads: gets of single keys, and range queries. Each read is either linearizable or stale.
 //!
 //! A stale read is answered immediately from the applied state. A linearizable read first waits for
-//! a [quorum read](quorum_read). Both kinds must pass [admission](crate::admission) when they are
+//! a [quorum read](quorum_read), so that it sees every write that was acknowledged before it began
+//! (safety rule S10). Both kinds must pass [admission control](crate::admission) when they are
 //! answered.
 
 mod gateway_registry;

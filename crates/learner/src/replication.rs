@@ -1,11 +1,19 @@
 //! Replication: how chosen slots reach this learner.
 //!
-//! The learner subscribes to every proposer, and the leader streams chosen values to it. Slots that
-//! the stream missed are fetched from acceptors and peers ([catch-up](catch_up)). If log truncation
-//! has removed them everywhere (S11), a [snapshot](crate::snapshot) is fetched instead. All values
-//! pass through the [log], from which the apply loop takes them in slot order (S7). A learner that
-//! doesn't hear from a leader follows the log through a [relay], or by polling. A [bypass] avoids a
-//! congested link. The [lag] is reported to the proposers.
+//! The learner subscribes to every proposer, and the leader streams chosen values to it. All values
+//! pass through the [log], from which the apply loop takes them in slot order. There are several
+//! fallbacks:
+//!
+//! - Slots that the stream missed are fetched from acceptors and peers ([catch-up](catch_up)).
+//! - If log truncation has removed those slots everywhere, a [snapshot](crate::snapshot) is fetched
+//!   instead.
+//! - If the learner doesn't hear from a leader, a peer forwards the stream (a [relay]). The learner
+//!   also *polls* acceptors and peers for the last slot that they have.
+//! - If slots arrive too slowly over a congested link, a [bypass] fetches them from an acceptor.
+//!
+//! The learner reports its [lag] to the proposers.
+//!
+//! In this file, a *transfer* is a large message that is still arriving over a slow link.
 
 mod bypass;
 mod catch_up;
@@ -39,16 +47,16 @@ pub(crate) struct Replication {
     log: Log,
     catch_up: CatchUp,
     lag: Lag,
-    /// The last slot that was delivered by a route other than the bypass.
+    /// The last slot that has arrived by a route other than the bypass.
     delivered: Delivered,
-    /// Created when a slow transfer begins while clients wait for chosen slots.
+    /// Created when a transfer begins while clients are waiting for chosen slots.
     bypass: Option<Box<Bypass>>,
-    /// Whether fetched slots are waiting for a stall of the apply loop to end. When it ends, the
-    /// next Fetch is sent immediately.
+    /// Whether fetched slots are waiting because the apply loop is stalled. When the stall ends,
+    /// the next Fetch is sent immediately.
     awaits_apply: bool,
 }
 
-/// A slot that only affects the choice of the source for fetches, so `Eq` and `Hash` ignore it.
+/// A slot number that `Eq` and `Hash` ignore. It affects only from which source slots are fetched.
 #[derive(Clone, Copy, Debug, Default)]
 struct Delivered(Slot);
 
@@ -64,9 +72,9 @@ impl Hash for Delivered {
     fn hash<H: Hasher>(&self, _state: &mut H) {}
 }
 
-/// A summary of the reply to a Fetch, kept while its values are learned.
-/// [`Replication::begin_fetched`] creates it, and [`Replication::end_fetched`] uses it to decide
-/// what to fetch next.
+/// A summary of the reply to a Fetch. It is kept while the reply's values are added to the log and
+/// applied. [`Replication::begin_fetched`] creates it, and [`Replication::end_fetched`] uses it to
+/// decide what to fetch next.
 pub(crate) struct FetchOutcome {
     source: NodeId,
     /// The first slot that was requested.
@@ -80,7 +88,7 @@ pub(crate) struct FetchOutcome {
     bytes: u64,
     /// Whether this is the reply to the Fetch in flight.
     is_awaited: bool,
-    /// The log's next slot before the values were learned.
+    /// The log's next slot before the values were added.
     next_before: Slot,
 }
 
@@ -110,7 +118,8 @@ impl Replication {
         self.delivered = Delivered(prefix);
     }
 
-    /// Adds a chosen value to the log. Refuses a second, different value for a slot (S7).
+    /// Adds a chosen value to the log. Refuses a second, different value for the same slot, which
+    /// would violate safety rule S7 (all learners apply the same values).
     #[inline]
     pub(crate) fn learn(&mut self, from: NodeId, slot: Slot, value: Value) -> Result<(), ProtocolViolation> {
         self.log.learn(slot, value).map_err(|ConflictingValue(slot)| {
@@ -155,8 +164,8 @@ impl Replication {
         }
     }
 
-    /// Measures the lag, `elapsed_ms` after the previous measurement. Returns the handicap that a
-    /// leader would have if this were its only learner.
+    /// Measures the lag, `elapsed_ms` after the previous measurement. Returns it as the handicap of
+    /// a leader that could reach only this learner.
     pub(crate) fn measure_lag<S: Storage>(
         &mut self,
         elapsed_ms: u64,
@@ -171,7 +180,7 @@ impl Replication {
         self.lag.handicap()
     }
 
-    /// Whether this learner lags, and hasn't yet caught up since its start.
+    /// Whether this learner is lagging, and has never been caught up since it started.
     #[inline]
     pub(crate) fn is_recovering(&self) -> bool {
         self.lag.is_recovering()
@@ -215,9 +224,11 @@ impl Replication {
         self.catch_up.poll(&state.connected, effects);
     }
 
-    /// Handles the reply to a Fetch. Call this before its values are learned. `is_delayed` means
-    /// that a slow transfer holds up the leader's stream. The source's newest slots then don't
-    /// count as missing, because they are already in transit.
+    /// Handles the reply to a Fetch. Call this before its values are added to the log.
+    ///
+    /// `is_delayed` means that the leader's stream is held up by a transfer. The learner then
+    /// ignores how many more slots the source has. Those slots are already on their way in the
+    /// stream, and would otherwise be fetched twice.
     pub(crate) fn begin_fetched(
         &mut self,
         source: NodeId,
@@ -251,8 +262,8 @@ impl Replication {
         }
     }
 
-    /// Continues after the fetched values were learned: fetches more, tries the next source, or
-    /// falls back to a snapshot.
+    /// Continues after the fetched values were added to the log: fetches more, tries the next
+    /// source, or falls back to a snapshot.
     pub(crate) fn end_fetched<S: Storage>(
         &mut self,
         FetchOutcome { source, first, floor, held, slots, bytes, is_awaited, next_before }: FetchOutcome,
@@ -275,8 +286,8 @@ impl Replication {
 
         let is_stalled = is_awaited && slots > 0 && self.log.peek().is_some();
         self.awaits_apply |= is_stalled;
-        // The leader's stream has delivered these slots first. But the stream is slow and the
-        // source has more slots, so keep fetching.
+        // The reply brought nothing new, because the leader's stream delivered the same slots
+        // first. Keep fetching anyway: the source has more slots, and the stream is slow.
         let is_overtaken = is_awaited && slots > 0 && first < next_before && held >= next;
 
         match (is_awaited, has_advanced || is_stalled || is_overtaken) {
@@ -286,14 +297,16 @@ impl Replication {
                     self.fetch_next(receiver, state, effects);
                 }
             }
-            // The source has nothing new. The timer will try the next source. But if the slot was
-            // truncated, waiting can't help.
+            // The source has nothing new, so the timer will try the next source. But if the slot
+            // was truncated, waiting can't help, so check for that right away.
             (true, false) => {
                 self.catch_up.skip_source(&state.config, effects);
                 if slots > 0 || first != next {
                     return;
                 }
-                // The acceptors that still have the slot may be permanently unreachable.
+                // If this learner is stuck, treat even a peer's lack of the slot as a sign of log
+                // truncation. The acceptors that still have the slot may be permanently
+                // unreachable.
                 if floor > next && self.lag.handicap() == Handicap::NoLearner {
                     self.catch_up.suspect_truncation(source, floor);
                 }
@@ -345,7 +358,8 @@ impl Replication {
         }
     }
 
-    /// Fills the pipeline. The rate limit pauses after each request, while the replies arrive.
+    /// Sends pipelined Fetches until the pipeline is full. If a new learner's rate limit applies,
+    /// its pause begins when a request is sent, and overlaps with the arrival of the reply.
     fn fetch_ahead<S: Storage>(
         &mut self,
         receiver: &mut SnapshotReceiver<S>,
@@ -368,7 +382,8 @@ impl Replication {
         }
     }
 
-    /// Sets the catch-up timer if slots are missing. Otherwise a joining learner has caught up.
+    /// Sets the catch-up timer if slots are missing. If none are, a new learner has caught up, and
+    /// its rate limit ends.
     pub(crate) fn end_of_batch<S: Storage>(
         &mut self,
         receiver: &mut SnapshotReceiver<S>,

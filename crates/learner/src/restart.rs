@@ -1,10 +1,10 @@
-//! The information that a learner carries over a restart, and its report of how recent its state
-//! is.
+//! The information that a learner carries over a restart. This file also builds the learner's
+//! report of how recent its state is.
 //!
-//! A learner doesn't sync when it applies a slot, so a crash rolls it back to its last checkpoint.
-//! An etcd member replays its own log before it serves, and etcd's clients rely on that. So after a
-//! crash, the learner treats gateways' stale reads as linearizable until one quorum read has
-//! completed.
+//! A learner doesn't sync its disk when it applies a slot, so a crash rolls it back to its last
+//! checkpoint. etcd's clients don't expect that, because an etcd member replays its log before it
+//! serves. So after a crash, the learner treats gateways' stale reads as linearizable until one
+//! quorum read has completed.
 
 use synod_protocol::Freshness;
 use synod_protocol::transport::handshake::Members;
@@ -18,7 +18,7 @@ use crate::state::State;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Restart {
-    /// Whether the previous incarnation stopped while its state [was
+    /// Whether the previous incarnation stopped cleanly, with its state [fully
     /// saved](crate::Learner::is_saved).
     pub was_clean: bool,
     /// The cluster and the roster that the previous incarnation knew.

@@ -1,5 +1,5 @@
-//! Lists digests of a learner's keys, so that an operator can find the keys in which two diverged
-//! learners differ (S7).
+//! Lists a short digest of each key's record. If two learners' states have diverged, an operator
+//! compares these digests to find the keys that differ.
 
 use std::ops::{Bound, ControlFlow};
 

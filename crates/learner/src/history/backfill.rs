@@ -1,16 +1,19 @@
-//! Backfill: a learner fetches missing older history from its peers, for example after a snapshot.
-//! So watches and reads at older revisions keep working even if all learners are replaced.
+//! Backfill: a learner fetches missing older history from its peers, for example after it has
+//! installed a snapshot. This keeps watches and reads at older revisions working even if all
+//! learners are replaced.
 //!
-//! The backfill proceeds from newer to older changes. So the history is always one gapless range
-//! that ends at the current revision (D9), and the changes that watchers most likely need arrive
-//! first. The backfill ends at the last compaction, when the store has no more space, or when no
-//! peer has older changes. All learners have the same entries at the same offsets (I23), so the
-//! only cursor is the start of the stored history. Any peer can continue from there, even after a
-//! restart.
+//! The history is stored in pages, and the backfill fetches them from newer to older. So the
+//! history never has a gap (rule D9), and the changes that watchers most likely need arrive first.
+//! The backfill ends at the last compaction, when the history store has no more space, or when no
+//! peer has older changes.
+//!
+//! The backfill's *cursor* is simply the position at which the history begins so far. All learners
+//! have the same entries at the same positions. So any peer can continue from the cursor, even
+//! after a restart.
 //!
 //! Clients have priority. A backfill begins only once the learner has caught up and saved its
-//! state. It requests one small chunk at a time, and pauses after each. A peer that runs a release
-//! without backfill doesn't reply.
+//! state. It requests one small chunk at a time, and pauses after each. A peer whose release lacks
+//! backfill doesn't reply, so its requests just time out.
 
 use std::collections::BTreeSet;
 
@@ -27,23 +30,27 @@ use crate::timer::Out;
 
 /// Ends the pause after a chunk.
 pub(crate) const BACKFILL_TIMER: NamedTimer = NamedTimer::new("backfill");
-/// The maximum size of a chunk. The sender's clients wait while it reads the chunk.
+/// The maximum size of one reply. It is small, because the peer's own clients have to wait while
+/// the peer reads those pages.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// The maximum size of a *run*: the fetched pages that are collected for one file of the store.
+/// The maximum size of a *run*. Fetched pages are collected into a run, which is then written as
+/// one file of the history store.
 const RUN_BYTES: u64 = 8 << 20;
 /// The minimum timeout of a request, after which the next peer is asked.
 const MIN_TIMEOUT_MS: u64 = 1_000;
-/// After this many timeouts without progress, the backfill counts as stalled. Clients and the
-/// removal of learners then stop waiting for it.
+/// After this many timeouts without progress, the backfill counts as stalled. Clients then stop
+/// waiting for it, and so does a pending removal of another learner.
 const STALLED_TIMEOUTS: u64 = 8;
-/// Timeouts are this many times longer while a reply may be arriving over a slow link. They aren't
-/// suspended entirely, because the arriving bytes may belong to other messages.
+/// Timeouts are this many times longer during a *transfer*, that is, while a large message from the
+/// peer is still arriving. They aren't suspended entirely, because that message may not be the
+/// awaited reply.
 const TRANSFER_FACTOR: u64 = 32;
 
 /// Whether the learner has caught up and saved its state, so that a backfill may begin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Readiness {
-    /// The learner is empty or needs a snapshot. The value is the snapshot's bytes received so far.
+    /// The learner is empty or needs a snapshot. The number is how many bytes of the snapshot have
+    /// arrived.
     Fetching(u64),
     /// The learner is at this slot, and has yet to catch up or to begin a checkpoint.
     Behind(Slot),
@@ -61,7 +68,7 @@ enum Step {
         peer: LearnerId,
         /// The time that counts towards the timeout.
         waited_ms: u64,
-        /// The time in which a transfer from the peer was under way.
+        /// The time during which a message from the peer was still arriving.
         transfer_ms: u64,
     },
     Paused,
@@ -71,10 +78,10 @@ enum Step {
 pub(crate) struct Backfill {
     readiness: Readiness,
     step: Step,
-    /// The peer whose pages are arriving.
+    /// The peer that is currently supplying pages. It gets the next request too.
     source: Option<LearnerId>,
-    /// The peer that was asked last. While there is no source, the peers after it are asked in
-    /// turn.
+    /// The peer that was asked last. While there is no `source`, the peers are asked round robin,
+    /// continuing after this one.
     last_asked: Option<LearnerId>,
     /// The peers that have nothing before the cursor.
     exhausted_peers: BTreeSet<LearnerId>,
@@ -101,7 +108,8 @@ impl Backfill {
     fn cursor(&self, history: &History) -> Option<HistoryPosition> {
         let stored = history.older_end()?.position;
         let cursor = self.run.last().map_or(stored, |oldest| oldest.head.from);
-        // The changes at the revision of a compaction can still be watched.
+        // Continue down to and including the revision of the last compaction, because the changes
+        // at that revision can still be watched.
         (cursor.revision >= history.compacted().max(Revision(1))).then_some(cursor)
     }
 
@@ -119,8 +127,9 @@ impl Backfill {
             return true;
         }
 
-        // Don't wait for the changes at the compacted revision itself. A restore counts as a
-        // compaction, and no learner has changes at its revision.
+        // The changes at the compacted revision itself are fetched, but clients don't wait for
+        // them, because they may not exist. A restore counts as a compaction, and no learner has
+        // changes at its revision.
         let lacks_revisions =
             self.cursor(history).is_some_and(|cursor| cursor.revision > history.compacted());
         lacks_revisions
@@ -141,7 +150,7 @@ impl Backfill {
         HistoryExtent { after, is_growing: self.is_under_way(history, state), source: self.source }
     }
 
-    /// Advances the timeouts by one subscription tick.
+    /// Advances the timeouts by one tick. A tick occurs every `subscribe_ms`.
     pub(crate) fn on_tick<S: Storage>(&mut self, readiness: Readiness, state: &State<S>) {
         let before = std::mem::replace(&mut self.readiness, readiness);
         let tick_ms = state.config.tuning.times.subscribe_ms;
@@ -175,7 +184,8 @@ impl Backfill {
 
     /// Handles a connection to `peer` that has opened or closed.
     pub(crate) fn on_link(&mut self, peer: LearnerId) {
-        // The peers that had no older pages may have fetched some from this peer in the meantime.
+        // Ask all peers again. Those that had no older pages may have fetched some from `peer` in
+        // the meantime.
         self.exhausted_peers.clear();
         self.stop_expecting(peer);
     }
@@ -189,7 +199,7 @@ impl Backfill {
     }
 
     /// Stores the pages that have arrived, and requests more if that is due. Called after every
-    /// event.
+    /// event that concerns the backfill.
     pub(super) fn advance<S: Storage>(&mut self, history: &History, state: &State<S>, effects: &mut Out) {
         let cursor = self.cursor(history);
         if cursor.is_none() {
@@ -244,9 +254,10 @@ impl Backfill {
             return debug!(%from, "S7: sends no history that may be wrong");
         }
 
-        // The changes at a compaction's revision contain the old records, which are compacted. The
-        // peer hides those records only if it knows about the compaction, which is replicated only
-        // from cluster version 4 on.
+        // Send the changes at the compaction's own revision only if the compaction is part of the
+        // replicated state, as it is from cluster version 4 on. Those changes include the keys'
+        // previous records, which the compaction has removed. A peer that doesn't know about the
+        // compaction wouldn't hide them from its clients.
         let compacted = history.compacted();
         let is_replicated = state.machine.compacted() >= compacted;
         let floor = if is_replicated { Revision(compacted.0.saturating_sub(1)) } else { compacted };
@@ -296,8 +307,8 @@ impl Backfill {
         self.idle_ms = 0;
         self.exhausted_peers.clear();
 
-        // Pause for at least as long as the transfer took, which leaves a slow link to other
-        // traffic for half of the time.
+        // Pause for at least as long as the reply took to arrive. That leaves a slow link free for
+        // other traffic half of the time.
         let transfer_ms = if let Step::Asked { transfer_ms, .. } = self.step { transfer_ms } else { 0 };
         let pause_ms = (bytes * 1_000).div_ceil(state.config.tuning.join_bytes_per_s).max(transfer_ms);
         effects.set_named_timer(BACKFILL_TIMER, Delay::exactly(pause_ms));

@@ -1,5 +1,5 @@
-//! Serves history fetches: pages of the history for archivers (I23), and the versions of one key
-//! for `synod log`.
+//! Serves clients' requests for parts of the history. An archiver fetches whole pages of changes,
+//! in order to copy them to an archive. `synod log` fetches the versions of one key.
 
 use std::ops::ControlFlow;
 
@@ -23,8 +23,9 @@ pub(crate) fn on_history_fetch<S: Storage>(
     state: &State<S>,
     effects: &mut Out,
 ) {
-    // `NEXT_PAGE` lets a client pipeline its requests. It is valid only if the previous request was
-    // answered with a page.
+    // `NEXT_PAGE` asks for the page after the last one that was sent, so that a client can pipeline
+    // its requests. It works only if the previous request was answered with a page. Otherwise it
+    // stays unresolved, and is answered with `Later`.
     let request = match page_cursors.remove(&from) {
         Some(cursor) if request == HistoryRequest::NEXT_PAGE => HistoryRequest::Page { from: cursor },
         Some(_) | None => request,
@@ -88,8 +89,8 @@ fn serve<S: Storage>(
     }
 }
 
-/// Returns about one chunk of a key's changes after the revision `after`, each with the time of its
-/// slot.
+/// Returns a key's changes after the revision `after`, each with the time of its slot. The reply
+/// has at most about `chunk_bytes`.
 fn key_versions<S: Storage>(
     key: &KeyRange,
     after: Revision,

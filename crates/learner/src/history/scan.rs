@@ -1,5 +1,6 @@
-//! Helpers for all scans of the history: the size limit, a shortcut for a single key, and the
-//! handling of revisions that are compacted or not retained (D9: they are refused, never skipped).
+//! Helpers for all scans of the history: the size limit of a scan, a shortcut for scans of a single
+//! key, and the replies for revisions that the history lacks. A request for such a revision is
+//! refused, so that a client never silently misses changes (rule D9).
 
 use synod_protocol::message::{KeyRange, QueryResult, WatchCursor, WatchEvent};
 use synod_protocol::metamorphic::Cap;
@@ -13,8 +14,8 @@ use crate::timer::Out;
 
 /// Maximum bytes of changes that are scanned for one request. No reply is larger.
 const MAX_SCAN_BYTES: Cap<u64> = Cap::size(4 << 20, 300..=3_000);
-/// The number of chunks in one reply. A lagging watcher must receive more per request than writers
-/// add in the meantime.
+/// A scan covers up to this many times `chunk_bytes`. It must be large, because a lagging watcher
+/// catches up only if each reply has more changes than writers add in the meantime.
 const SCAN_CHUNKS: u64 = 4;
 
 /// Bytes of changes that are scanned for one request. Tests make it small.
@@ -27,8 +28,9 @@ pub(crate) fn cursor_after(revision: Revision) -> WatchCursor {
     WatchCursor { revision, more: 0 }
 }
 
-/// A revision up to which these keys haven't changed since `after`. For a single key, starting a
-/// scan there skips the changes of all other keys.
+/// Returns a revision at which a scan for the changes of `keys` after `after` can start without
+/// missing any. For a single key, this may be later than `after`, which saves scanning the changes
+/// of other keys.
 pub(crate) fn unchanged_until<S: Storage>(
     history: &History,
     keys: &KeyRange,
@@ -41,8 +43,8 @@ pub(crate) fn unchanged_until<S: Storage>(
     key.map_or(after, |key| history.unchanged_until(key, modified(key), after))
 }
 
-/// Removes the old record from an event at or below the compacted revision. The changes at that
-/// revision can be watched, but the records that they replaced are compacted.
+/// Removes the key's previous record from an event at or below the compacted revision. The changes
+/// at that revision can still be watched, but the records that they replaced are compacted.
 pub(crate) fn hide_compacted(event: &mut WatchEvent, history: &History) {
     event.before.take_if(|_| event.revision <= history.compacted());
 }
@@ -59,9 +61,10 @@ pub(crate) fn read_error_result<S: Storage>(
     }
 }
 
-/// Replaces the result "not in this history" by "busy", if a backfill may still fetch the revision
-/// `needed`. Otherwise the client would give up after one miss per learner, even if the first
-/// learner has the revision by then.
+/// Replaces the result `Elsewhere` (not in this learner's history) by `Busy`, if this learner may
+/// still fetch the revision `needed` from its peers in a backfill. A client gives up once each
+/// learner has answered `Elsewhere`. So it would otherwise fail, even if this learner had fetched
+/// the revision in the meantime.
 pub(crate) fn defer_miss<S: Storage>(
     result: QueryResult,
     needed: Revision,

@@ -1,9 +1,10 @@
-//! Holds the results of transactions that wrote a range tombstone, until the collection has counted
-//! the deleted keys.
+//! Holds back the results of transactions that have deleted a large range, until the number of
+//! deleted keys is known. Such a delete only adds a *range tombstone*, which hides the keys. They
+//! are counted later, in the background.
 //!
 //! Every learner completes these results and caches the most recent ones, so the client may request
-//! them from any learner. They aren't stored on disk, because a learner that crashes during the
-//! collection applies the transaction again.
+//! them from any learner. They aren't stored on disk, because a learner that crashes before it has
+//! counted the keys applies the transaction again.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,31 +22,32 @@ use crate::session::Sessions;
 use crate::state::State;
 use crate::timer::Out;
 
-/// Bytes of cached results beyond which the oldest complete ones are evicted (I14).
+/// When the cached results exceed this many bytes, the oldest complete ones are evicted.
 const MAX_CACHED_BYTES: Cap<u64> = Cap::size(2 << 20, 1..=1_500);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct DeleteResults {
-    /// For each tombstone that isn't counted yet, oldest first: its revision, and the index of the
-    /// transaction's step that lacks the count.
+    /// The tombstones whose keys aren't counted yet, oldest first. Each has its revision, and the
+    /// index of the transaction step whose result needs the count.
     uncounted: VecDeque<(Revision, Option<usize>)>,
     /// The cached results by revision, each with its size in bytes.
     cached: BTreeMap<Revision, (TxnResults, u64)>,
     cached_bytes: u64,
-    /// Results that were completed in this batch, and haven't been sent.
+    /// Results that have just been completed, and haven't been sent yet.
     completed: Vec<TxnResults>,
-    /// The bytes that the transaction being applied has read, if its results lack a count.
+    /// `Some` while a transaction is being applied whose results lack a count. The number is the
+    /// size of its results in bytes.
     applying: Option<u64>,
 }
 
 impl DeleteResults {
-    /// Records that this step of the transaction being applied has written a range tombstone.
+    /// Records that the current transaction has added a range tombstone, in this step.
     pub(crate) fn on_tombstone(&mut self, revision: Revision, step: Option<usize>) {
         self.uncounted.push_back((revision, step));
         self.applying = step.map(|_| 0);
     }
 
-    /// Records that the transaction being applied has read `bytes`. If `has_results`, a call of
+    /// Records that the current transaction's results take `bytes`. If `has_results`, a call of
     /// `on_txn_results` follows.
     pub(crate) fn on_txn_read(&mut self, bytes: u64, has_results: bool) {
         self.applying = self.applying.and(has_results.then_some(bytes));
@@ -87,9 +89,11 @@ impl DeleteResults {
         revision.filter(|revision| self.cached.contains_key(revision))
     }
 
-    /// Replaces the queued replies whose results lack a count by `Counting` messages. A client that
-    /// has just `attached` also gets `Counting` for complete results, because it has missed those
-    /// results and must request them.
+    /// Tells clients that their deleted keys are still being counted. Each reply in the outbox
+    /// whose results lack a count is replaced by a `Counting` message.
+    ///
+    /// `attached` is a client that has just attached to its session. It gets `Counting` even if its
+    /// results are complete, because it has missed them and must request them.
     pub(crate) fn announce_counting(
         &self,
         attached: Option<ClientId>,
@@ -105,7 +109,7 @@ impl DeleteResults {
         }
     }
 
-    /// Sends attached clients the results that were completed.
+    /// Sends the newly completed results to the clients that are attached to their sessions.
     pub(crate) fn send_completed<S: Storage>(
         &mut self,
         sessions: &Sessions,
@@ -116,7 +120,8 @@ impl DeleteResults {
         let completed = std::mem::take(&mut self.completed);
         for results in completed.iter().filter(|_| may_serve(state)) {
             let Some(client) = sessions.client(results.session) else { continue };
-            // Clients of the first release ignore `Counting`, and still wait for the reply.
+            // Also send the ordinary reply. Clients of Synod's first release ignore `Counting`, and
+            // are still waiting for that reply.
             for reply in state.machine.cached_replies(results.session, &[results.sequence]) {
                 outbox.push_reply(client, reply);
             }

@@ -1,9 +1,11 @@
 //! The registry through which gateways discover each other. Each gateway registers a descriptor of
 //! itself, and receives all registered descriptors.
 //!
-//! A descriptor lasts as long as its connection, and isn't replicated state. As an exception, the
-//! last descriptor with signing keys to be deregistered remains listed, so that its gateway gets
-//! the keys back after a restart.
+//! A descriptor isn't replicated state, and normally lasts as long as its connection.
+//!
+//! A descriptor may also carry the keys with which gateways sign authentication tokens. Those keys
+//! exist only in memory. So when such a descriptor is deregistered, it stays listed until the next
+//! one is. A restarted gateway gets its keys back from it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,20 +15,20 @@ use synod_protocol::command::{KeyMetadata, Record};
 use synod_protocol::message::{KeyValue, RangePage};
 use synod_protocol::{ClientId, Revision};
 
-/// Maximum number of descriptors (I14).
+/// Maximum number of descriptors.
 const MAX_DESCRIPTORS: usize = 1_024;
-/// Maximum bytes of one descriptor (I14).
+/// Maximum bytes of one descriptor.
 const MAX_DESCRIPTOR_BYTES: usize = 2_048;
-/// The start of the last field in a descriptor that has signing keys: the tag of protobuf field
-/// 1001, and the length of the key. `KEY_BYTES` bytes of key follow.
+/// A descriptor that has signing keys ends with this header and a key of `KEY_BYTES`. The header is
+/// the tag of protobuf field 1001, followed by the key's length.
 const KEY_HEADER: [u8; 3] = [0xca, 0x3e, KEY_BYTES as u8];
 const KEY_BYTES: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct GatewayRegistry {
     descriptors: BTreeMap<ClientId, Descriptor>,
-    /// The last deregistered descriptor that had signing keys. It is prefixed with a zero byte,
-    /// which makes it invalid as the descriptor of a running gateway.
+    /// The last deregistered descriptor that had signing keys. A zero byte is prepended to it, so
+    /// that it can't be mistaken for the descriptor of a running gateway.
     last_departed: Option<Descriptor>,
 }
 
@@ -47,7 +49,8 @@ impl fmt::Debug for Descriptor {
 }
 
 impl GatewayRegistry {
-    /// Registers a gateway's descriptor. Returns all descriptors, as the keys of a page.
+    /// Registers a gateway's descriptor. Returns all descriptors, in the form of a range query's
+    /// result in which each descriptor is a key.
     pub(super) fn register(&mut self, client: ClientId, descriptor: &[u8]) -> RangePage {
         if self.descriptors.len() < MAX_DESCRIPTORS && descriptor.len() <= MAX_DESCRIPTOR_BYTES {
             self.descriptors.insert(client, Descriptor(Bytes::copy_from_slice(descriptor)));
@@ -63,7 +66,8 @@ impl GatewayRegistry {
     }
 
     pub(super) fn deregister(&mut self, client: ClientId) {
-        // Command-line tools, and gateways of release 0.1.0, register descriptors without keys.
+        // Keep only a descriptor that has signing keys. Command-line tools, and gateways of release
+        // 0.1.0, register descriptors without keys.
         if let Some(Descriptor(descriptor)) = self.descriptors.remove(&client).filter(Descriptor::has_keys) {
             self.last_departed = Some(Descriptor([&[0], &descriptor[..]].concat().into()));
         }

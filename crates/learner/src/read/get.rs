@@ -1,8 +1,9 @@
-//! Handles gets of single keys: queues the linearizable ones for a quorum read (S10), looks up the
-//! keys, and builds the replies.
+//! Handles gets of single keys: queues the linearizable ones for a quorum read, looks up the keys,
+//! and builds the replies.
 //!
-//! This is the hot path of reads. A message that has only linearizable gets is queued as a whole.
-//! While fair scheduling is inactive, all keys of a message are looked up together.
+//! This is the hot path of reads, so the gets of one message are handled together where possible.
+//! If they are all linearizable, they are queued as a whole. While fair scheduling is inactive,
+//! their keys are looked up in one call.
 
 use synod_protocol::ClientId;
 use synod_protocol::fair_scheduling::CALL_BYTES;
@@ -48,13 +49,16 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         let max_key_bytes = usize::try_from(state.config.limits.key_bytes).unwrap_or(usize::MAX);
         let is_linearizable = |get: &Read<'_>| get.consistency == Consistency::Linearizable;
         let is_plain = |get: Read<'_>| is_linearizable(&get) && get.key.len() <= max_key_bytes;
+
+        // The fast path: all gets are linearizable, and fit the queue.
         if gets.len() as u64 <= queue.free_capacity() && gets.iter().all(is_plain) {
             return queue.enqueue_gets(from, gets, demand);
         }
 
         let capacity = usize::try_from(queue.free_capacity()).unwrap_or(usize::MAX);
-        // A stale get of the empty key is never delayed, because a gateway uses it only to check
-        // authentication.
+        // Stale gets wait for a quorum read too if this learner has no state yet, or if they come
+        // from a gateway and the learner hasn't caught up since a crash. A get of the empty key is
+        // exempt, because a gateway uses it only to check authentication.
         let is_delayed = queue.delays_stale_reads(from) || state.is_blank();
         let must_wait = |get: &Read<'_>| is_linearizable(get) || (is_delayed && !get.key.is_empty());
         let (linearizable, stale): (Vec<Read<'_>>, Vec<Read<'_>>) = gets.iter().partition(must_wait);
@@ -65,8 +69,8 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         let mut queued = ReadsBuilder::default();
         for get in linearizable {
             if queued.len() < capacity {
-                // Truncate an oversized key to one byte over the limit. That is enough to show
-                // later that no such key can exist.
+                // Truncate an oversized key, to save memory while it waits. It stays one byte over
+                // the limit, so the lookup can still tell that no such key exists.
                 let key = &get.key[..get.key.len().min(max_key_bytes.saturating_add(1))];
                 queued.push(Read { key, ..get });
             } else {
@@ -87,9 +91,11 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         }
     }
 
-    /// Answers gets under fair scheduling, until the tenant's turn is over. It looks up one get at
-    /// a time, or a group if the previous values were small. The gets on a shared connection start
-    /// as a single group, because the gateway has already scheduled its anonymous clients.
+    /// Answers gets under fair scheduling, and defers the rest when the tenant's turn is over.
+    ///
+    /// It looks up one get at a time, or a group if the previous values were small. On a gateway
+    /// connection that several tenants share, all gets form one group, because the gateway has
+    /// already scheduled them fairly.
     #[cold]
     fn answer_metered(&mut self, client: ClientId, mut gets: &[Read<'_>]) {
         let (state, mut group_len) =
@@ -123,9 +129,9 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         }
     }
 
-    /// Answers gets that weren't admitted. A loading cluster still answers gets of the empty key. A
-    /// restore of any release uses them to learn the revision, and a gateway uses them to check
-    /// that there is a quorum.
+    /// Answers gets that weren't admitted. As an exception, a loading cluster still answers gets of
+    /// the empty key. The restore command of every release uses them to learn the revision, and a
+    /// gateway uses them to check that there is a quorum.
     #[cold]
     fn reject(&mut self, client: ClientId, gets: &[Read<'_>], rejection: Rejection) {
         let (as_of, retry_ms) = (self.state.as_of(), rejection.retry_ms(self.state));
@@ -157,8 +163,8 @@ impl<'a, S: Storage> GetHandler<'a, S> {
                 return replies.push_refused(id, as_of, refusal);
             }
 
-            // A key over the limit may have been truncated, so a record found for it isn't the
-            // requested one.
+            // Treat a key over the size limit as absent. It may have been truncated in `on_gets`,
+            // so any record that was found may belong to a different key.
             let record = record.filter(|_| key.len() as u64 <= state.config.limits.key_bytes);
             if let Some(record) = record
                 && let Err(rejection) = admission.admit_value(client, record.value.len() as u64)

@@ -1,27 +1,31 @@
-//! Remembers the positions at which paginated lists will continue, so that they survive a
-//! compaction.
+//! Lets a paginated list finish even if its revision is compacted between two pages.
 //!
-//! A list that has begun may finish after its revision was compacted, but no new list may begin at
-//! that revision (D9). So each page except the last leaves a cursor, and only a query that starts
-//! exactly at a cursor may read a compacted revision. A cursor is small and independent of any
-//! snapshot, so a list never evicts the cursor that another list waits at. A cursor isn't tied to a
-//! connection, because a client may reconnect between two pages.
+//! No new list may begin at a compacted revision (rule D9), so the learner must tell new lists from
+//! continued ones. Each page except the last therefore leaves a *cursor*: the revision, and the
+//! range of keys that remains. Only a query that matches a cursor exactly may read a compacted
+//! revision.
 //!
-//! A new list may happen to begin at a cursor, and only its client can detect that. So the learner
-//! reports the compaction before each page of a compacted revision, and the client rejects the page
-//! if it is the first of its list.
+//! Cursors are small, and don't depend on the few snapshots that are kept for lists. So one list
+//! never has to evict a cursor that another list still needs. A cursor isn't tied to a connection,
+//! because a client may reconnect between two pages.
+//!
+//! A new list may happen to match another list's cursor, and only its client can detect that. So
+//! the learner reports the compaction before each page of a compacted revision. The client rejects
+//! the page if it is the first of its list.
 
 use std::collections::BTreeMap;
 
 use synod_protocol::message::{KeyRange, RangePage, RangeQuery};
 use synod_protocol::{Revision, wire};
 
-/// The maximum number of cursors (I14). Reaching it takes tens of thousands of pages per second.
+/// The maximum number of cursors, which bounds their memory. Reaching it takes tens of thousands of
+/// pages per second.
 const MAX_CURSORS: usize = 1 << 18;
 
 #[derive(Clone, Copy, Debug)]
 struct Cursor {
-    /// Whether the page that starts here was served. A client may still request that page again.
+    /// Whether the page that starts here was served. The cursor is kept anyway, because the client
+    /// may request that page again.
     is_served: bool,
     /// Whether the cursor was created or used since the last tick.
     was_used: bool,

@@ -1,5 +1,8 @@
-//! Builds one page of a range query at an older revision (D14: a list shows one moment), by undoing
-//! the later changes. Only the old values that end up in the page are read from disk.
+//! Builds one page of a range query at an older revision. It starts from the current keys, and uses
+//! the history to undo the changes since that revision.
+//!
+//! Old values may be on disk. The page is first laid out with placeholders, so that only the values
+//! that end up in the page have to be read.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +17,11 @@ use super::page::{Keys, OldRecords, build_page};
 use crate::history::unchanged_until;
 use crate::state::State;
 
-/// Chunks of the history and its index that one request may read.
+/// One request may read this many times `chunk_bytes` from the history and its index.
 const UNDO_CHUNKS: Cap<u64> = Cap::size(4, 2..=8);
 
-/// The first page of a range at an older revision. Returns `None` if the history's index needs more
-/// work first, so that the client must repeat the request.
+/// The first page of a range at an older revision. Returns `None` if this request has used up its
+/// budget on building the history's index. The client must then repeat the request.
 pub(super) fn read_older_page<S: Storage>(
     query: &RangeQuery,
     revision: Revision,
@@ -45,8 +48,9 @@ pub(super) fn read_older_page<S: Storage>(
     Ok(Some(RangePage { next: page.next.or(next), ..page }))
 }
 
-/// Converts the old records, using zeros as placeholders for the values that are on disk. Where a
-/// page ends depends only on the lengths of its values.
+/// Converts the old records for `build_page`. Each value that is on disk is replaced by zeros of
+/// the same length. That gives the same page, because its end depends only on the lengths of the
+/// values.
 fn with_placeholders(records: &BTreeMap<Bytes, Option<OldRecord>>, query: &RangeQuery) -> OldRecords {
     let needs_lengths = query.want == QueryKind::Records || query.wants_sizes();
     let mut zeros = Bytes::new();

@@ -1,8 +1,8 @@
-//! Builds one page of a range query, in bounded time and memory (D14, I14).
+//! Builds one page of a range query, in bounded time and memory.
 //!
 //! A page at an older revision consists of the current keys, overlaid with the old records of the
-//! keys that have changed since. A count needs only one page if the engine can count from its
-//! index.
+//! keys that have changed since. A query that only counts keys needs no further pages if the
+//! storage engine can count them from its index.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -19,8 +19,8 @@ use synod_store::{FilteredSnapshot, Leases, RecordRef, Snapshot, StateMachine, S
 pub(super) const MAX_PAGE_KEYS: Cap<u64> = Cap::size(10_000, 1..=6);
 /// Maximum records in one page.
 const MAX_PAGE_RECORDS: Cap<u64> = Cap::size(1_000, 1..=5);
-/// The most changed keys that a count at an older revision looks up on disk. If more keys have
-/// changed, the count scans the range instead.
+/// To count the keys at an older revision, the disk engine looks up each key that has changed
+/// since. If more than this many have changed, it scans the range instead.
 const MAX_LOOKUPS: usize = 128;
 /// The maximum size of a buffer that several records share.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -75,8 +75,9 @@ impl<S: Storage> Keys<'_, S> {
         }
     }
 
-    /// Counts a whole range from the engine's index, as it was before the changes that
-    /// `old_records` undo. `None` if the keys must be scanned.
+    /// Counts the keys that a range had at an older revision. It takes the current count from the
+    /// engine's index, and corrects it for each key in `old_records`. Returns `None` if the index
+    /// can't give the count, so that the keys must be scanned.
     fn count_before(&self, range: &KeyRange, old_records: &OldRecords) -> Option<u64> {
         let mut count = self.count(range.borrowed())?;
         for (key, before) in old_records {
@@ -86,8 +87,8 @@ impl<S: Storage> Keys<'_, S> {
         Some(count)
     }
 
-    /// Like `count_before`, but for the disk engine, which may stop before the end of the range.
-    /// Also returns the key at which to continue.
+    /// Like `count_before`, but for the disk engine, which may count only the first part of the
+    /// range. Also returns the key at which the count must continue.
     fn count_slice_before(
         &self,
         range: &KeyRange,
@@ -159,8 +160,8 @@ pub(crate) fn build_page<S: Storage>(
     builder.page.next = builder.page.next.or(scanned_upto.clone().and_then(|key| KeyRange::one(key).end));
     let old_records = old_records
         .take_while(|(key, _)| scanned_upto.as_ref().is_none_or(|scanned_upto| key <= scanned_upto));
-    // Keys that have been deleted since the revision may sort after the last key that the scan
-    // visited.
+    // Add the remaining old records. They belong to keys that were deleted after the revision, and
+    // that sort after the last key that the scan visited.
     for (key, before) in old_records.filter(|_| !is_full) {
         if before.is_some_and(|before| builder.push(&key, RecordRef::of(&before), before.lease).is_break()) {
             break;

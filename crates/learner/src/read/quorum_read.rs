@@ -1,16 +1,21 @@
-//! Scheduling of quorum reads, which make reads linearizable. The rule that they follow is in
-//! [`rounds`]. This file decides when a round begins, which acceptors it asks, and when it retries.
+//! Schedules quorum reads, which make reads linearizable.
+//!
+//! In a *round*, the learner asks the acceptors for the highest slot in which they have voted. Once
+//! a quorum has replied and the learner has applied that slot, it answers the waiting reads.
+//! [`rounds`] implements that rule, and explains why it is correct. This file decides when a round
+//! begins, which acceptors it asks, and when it retries.
 //!
 //! One round serves all reads that arrived before it began. If round trips are long, several rounds
 //! may be in flight.
 //!
-//! While the cluster isn't writing, no acceptor is busy with its disk. A round is then *thrifty*:
-//! it asks only the quorum that answered the previous round. After `thrifty_ms`, all acceptors are
-//! asked again.
+//! While the cluster isn't writing, a round is *thrifty*: it asks only the quorum that answered the
+//! previous round. That saves messages and is unlikely to be slower, because no acceptor is busy
+//! with its disk. After `thrifty_ms`, all acceptors are asked again.
 //!
-//! A round that gets no quorum in time is also *relayed*: other learners are asked to run a round
-//! of their own. The first that answers is asked immediately for each further round, until the
-//! acceptors answer sooner again. A learner never relays another learner's request.
+//! A round that gets no quorum in time is also *relayed*: the other learners are asked to run a
+//! round on this learner's behalf. The first peer to answer is then asked at the start of each new
+//! round, until the acceptors again answer sooner than that peer. A learner never passes on another
+//! learner's request.
 
 mod rounds;
 
@@ -32,7 +37,7 @@ use rounds::{PeerRequest, RoundResult, Rounds};
 /// The linearizable reads of one message, while they wait.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct PendingRead {
-    /// The client that asked.
+    /// The client that sent the reads.
     pub(crate) client: ClientId,
     /// The content of the request.
     pub(crate) kind: ReadKind,
@@ -45,7 +50,8 @@ pub(crate) enum ReadKind {
     Gets(Reads),
     /// A range query.
     Query(RangeQuery),
-    /// The learner's own read after a crash. Once it is ready, the learner has caught up.
+    /// A dummy read that the learner queues for itself after a crash. Once this read could be
+    /// answered, the learner has caught up.
     CatchUp,
 }
 
@@ -67,20 +73,24 @@ fn count(all: &[PendingRead]) -> u64 {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct QuorumReads {
     rounds: Rounds<PendingRead>,
-    /// The peer whose answer ended the latest round, unless the acceptors' replies did.
+    /// The peer whose answer completed the latest round. `None` if the acceptors' replies completed
+    /// it.
     relay: Option<LearnerId>,
     /// The number of waiting reads.
     count: u64,
     /// The maximum number of waiting reads.
     capacity: u64,
-    /// The oldest round that was in flight when the round timer was set, while that timer runs.
+    /// The oldest round that was in flight when the retry timer (`Timer::Round`) was set. `None` if
+    /// that timer isn't running.
     timer_round: Option<u64>,
-    /// The highest slot that reads waited for when the settle timer was set, while that timer runs.
+    /// The highest slot that reads were waiting for when the settle timer was set (see
+    /// `on_settle_timer`). `None` if that timer isn't running.
     timer_slot: Option<Slot>,
     /// `None` while all acceptors are asked in every round.
     thrifty: Option<Thrifty>,
-    /// The gateways' connections, until the learner has caught up after a crash. During that time,
-    /// their stale reads wait as linearizable reads do.
+    /// The connections of gateways. `Some` only from a crash until the learner has caught up.
+    /// During that time, gateways' stale reads wait for a quorum read, because etcd's clients don't
+    /// expect a member's state to go back after a restart.
     gateways: Option<BTreeSet<ClientId>>,
 }
 
@@ -89,14 +99,16 @@ pub(crate) struct QuorumReads {
 struct Thrifty {
     /// The slot that the latest round found.
     last_slot: Option<Slot>,
-    /// The acceptors that answered the latest round, if the previous round found the same slot.
+    /// The acceptors that a thrifty round asks: those that answered the latest round. Empty unless
+    /// the last two rounds found the same slot.
     quorum: Vec<Voter>,
-    /// Whether an acceptor was skipped since the round timer last fired.
+    /// Whether a thrifty round has left out acceptors since the retry timer last fired.
     has_skipped: bool,
 }
 
 impl QuorumReads {
-    /// At most `capacity` reads may wait. Round numbers start at `incarnation`.
+    /// Creates an empty queue in which at most `capacity` reads may wait. Round numbers start at
+    /// `incarnation`.
     pub(crate) fn new(incarnation: u64, capacity: u64) -> QuorumReads {
         QuorumReads {
             rounds: Rounds::new(incarnation),
@@ -110,7 +122,8 @@ impl QuorumReads {
         }
     }
 
-    /// Queues the read by which a learner finds out, after a crash, that it has caught up.
+    /// Queues a dummy read after a crash. When it is ready, the learner knows that it has caught
+    /// up.
     pub(crate) fn await_catch_up(&mut self) {
         self.gateways = Some(BTreeSet::new());
         self.rounds.enqueue(PendingRead { client: ClientId(0), kind: ReadKind::CatchUp });
@@ -129,12 +142,12 @@ impl QuorumReads {
         self.gateways.iter_mut().for_each(|gateways| _ = gateways.insert(client));
     }
 
-    /// Whether the stale reads of keys by this client must wait for a quorum read.
+    /// Whether this client's stale reads must wait for a quorum read, as linearizable reads do.
     pub(crate) fn delays_stale_reads(&self, client: ClientId) -> bool {
         self.gateways.as_ref().is_some_and(|gateways| gateways.contains(&client))
     }
 
-    /// How many reads wait.
+    /// The number of waiting reads.
     pub(crate) fn len(&self) -> u64 {
         self.count
     }
@@ -144,8 +157,9 @@ impl QuorumReads {
         self.capacity.saturating_sub(self.count)
     }
 
-    /// Queues linearizable gets. The caller has checked that they fit. They are copied, because
-    /// they may be part of a large frame, which would otherwise stay in memory while they wait.
+    /// Queues linearizable gets, for which the queue must have space. The gets are copied out of
+    /// their network frame. Otherwise the whole frame, which may be large, would stay in memory
+    /// while they wait.
     pub(super) fn enqueue_gets(&mut self, client: ClientId, gets: Reads, demand: &mut Demand) {
         if !gets.is_empty() {
             self.enqueue(PendingRead { client, kind: ReadKind::Gets(gets.detached()) }, demand);
@@ -219,8 +233,8 @@ impl QuorumReads {
         }
     }
 
-    /// Begins a round if one is due. Sets the timers for rounds that wait for replies, and for
-    /// reads that wait for a slot.
+    /// Begins a round if one is due. Sets the retry timer if rounds are waiting for replies, and
+    /// the settle timer if reads are waiting for a slot to be applied.
     pub(crate) fn end_of_batch<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         self.begin_round(state, effects);
         let config = &state.config;
@@ -234,9 +248,9 @@ impl QuorumReads {
         }
     }
 
-    /// Retries if the oldest round has waited since the timer was set, or if a thrifty round has
-    /// skipped acceptors. The retry asks the acceptors that haven't answered. If none was skipped,
-    /// it also asks the other learners.
+    /// Handles the retry timer. If the oldest round has waited since the timer was set, or if a
+    /// thrifty round has left out acceptors, asks all acceptors that haven't answered. If no
+    /// acceptor had been left out, also asks the other learners to relay the round.
     pub(crate) fn on_round_timer<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         let has_skipped = self.thrifty.take().is_some_and(|thrifty| thrifty.has_skipped);
         let is_overdue = self.timer_round.take() == self.oldest_round();
@@ -260,12 +274,13 @@ impl QuorumReads {
         }
     }
 
-    /// Another learner asks this learner to run a round on its behalf.
+    /// Handles another learner's request to run a round on its behalf.
     pub(crate) fn on_peer_request(&mut self, peer: LearnerId, round: u64, roster: u64) {
         self.rounds.enqueue_peer(PeerRequest { peer, round, roster });
     }
 
-    /// Another learner has run a round on behalf of this learner's `round`, and has found `slot`.
+    /// Handles the reply of a peer that has relayed this learner's `round`. The peer has found
+    /// `slot` to be the highest.
     pub(crate) fn on_peer_reply(&mut self, peer: LearnerId, round: u64, slot: Slot) {
         if self.rounds.on_peer_reply(round, slot) {
             self.relay = Some(peer);
@@ -273,8 +288,9 @@ impl QuorumReads {
         }
     }
 
-    /// Sends `acceptor` the rounds in flight that it hasn't answered. It is also asked again if its
-    /// disk seemed rolled back, because its reply may merely have been older than another reply.
+    /// Resends to `acceptor` the rounds in flight that it hasn't answered. That includes rounds in
+    /// which its reply wasn't counted because its disk seemed rolled back. The disk may be fine,
+    /// and the reply merely older than the disk position that another reply reported.
     pub(crate) fn resend_to(&self, acceptor: AcceptorId, rosters: &Rosters, effects: &mut Out) {
         let known = rosters.version();
         for round in self.rounds.unanswered_by(acceptor) {
@@ -282,9 +298,10 @@ impl QuorumReads {
         }
     }
 
-    /// Handles reads that have waited long for their slot. If that slot is above `known`, the
-    /// highest slot known to be chosen, it may only have votes for a failed leader's value. The
-    /// current leader is then asked to get a value chosen in that slot.
+    /// Handles reads that have waited a long time for their slot to be applied. `known` is the
+    /// highest slot known to be chosen. A slot above it may contain only a vote for a failed
+    /// leader's value, and so might never be chosen. The learner then asks the current leader to
+    /// *settle* that slot, that is, to get some value chosen in it.
     pub(crate) fn on_settle_timer<S: Storage>(&mut self, known: Slot, state: &State<S>, effects: &mut Out) {
         let timer_slot = self.timer_slot.take();
         let slot = timer_slot.and_then(|timer_slot| self.highest_unsettled(timer_slot));
@@ -301,12 +318,13 @@ impl QuorumReads {
         self.rounds.in_flight().next().map(|(number, _)| number)
     }
 
-    /// The highest position of each disk that replies have reported.
+    /// The highest disk position of each acceptor that the replies have reported.
     pub(crate) fn positions(&self) -> &DiskPositions {
         self.rounds.positions()
     }
 
-    /// Counts an acceptor's reply. If that ends a round, sends the result to the waiting peers.
+    /// Counts an acceptor's reply. If that completes a round, sends the result to the peers on
+    /// whose behalf the round ran.
     pub(crate) fn on_reply(&mut self, reply: QuorumReply, rosters: &Rosters, effects: &mut Out) {
         let Some(RoundResult { slot, voters, peers }) = self.rounds.on_reply(reply, rosters) else { return };
 
@@ -329,12 +347,13 @@ impl QuorumReads {
         ready
     }
 
-    /// The highest slot that reads have waited for since the settle timer was set; zero if none.
+    /// The highest slot for which reads were already waiting when the settle timer was set, and are
+    /// still waiting. Zero if there is none.
     pub(crate) fn awaited_slot(&self) -> Slot {
         self.timer_slot.and_then(|slot| self.highest_unsettled(slot)).unwrap_or_default()
     }
 
-    /// The highest slot up to `upto` that reads wait for.
+    /// The highest slot, up to `upto`, for which reads are waiting.
     fn highest_unsettled(&self, upto: Slot) -> Option<Slot> {
         self.rounds.awaiting_slot().range(..=upto).next_back().map(|(slot, _)| *slot)
     }

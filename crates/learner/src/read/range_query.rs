@@ -1,11 +1,14 @@
-//! Range queries with pagination: each page is small, and all pages show one revision (D14).
+//! Answers range queries, one page at a time. A *list* is the series of queries with which a client
+//! reads a whole range. All its pages show the keys at one revision (rule D14).
 //!
-//! A page is cheap to build, so it barely delays other clients. A page may be empty if it covers
-//! only deleted keys. If more pages follow, a snapshot of the keys is kept until the client
-//! requests them. Such a snapshot costs almost nothing, and the state machine keeps applying slots.
-//! Only a few snapshots are kept, and only briefly. An older revision without a snapshot is read by
-//! undoing the changes in the MVCC history. Either way, a list with a [cursor](super::list_cursors)
-//! survives a compaction.
+//! Each page is small, so that building it barely delays other clients. A page may be empty if it
+//! covers only deleted keys.
+//!
+//! If more pages follow, the learner keeps an in-memory snapshot of the keys for them. Such a
+//! snapshot costs almost nothing, and the state machine keeps applying slots. But only a few
+//! snapshots are kept, and only briefly. Without a snapshot, an older revision is read by undoing
+//! the changes in the history. In both cases, a [cursor](super::list_cursors) lets the list finish
+//! even if its revision is compacted meanwhile.
 //!
 //! Queries for leases, permissions and gateways use the same message, and are answered here too.
 
@@ -40,8 +43,8 @@ use crate::timer::{Out, Timer};
 
 /// Maximum number of snapshots that are kept at once.
 const MAX_SNAPSHOTS: Cap<usize> = Cap::size(16, 1..=3);
-/// Maximum number of spare snapshots. A snapshot is spare if no list has requested a further page
-/// from it, or if all its lists have ended.
+/// Maximum number of *spare* snapshots, which may be evicted. A snapshot is spare if no list has
+/// requested a further page from it yet, or if all its lists have ended.
 const MAX_SPARE_SNAPSHOTS: usize = 4;
 
 /// The keys as they were at a revision.
@@ -76,14 +79,14 @@ pub(crate) struct RangeQueries<S: Storage> {
 }
 
 impl<S: Storage> RangeQueries<S> {
-    /// The parts of the snapshots that `Eq` and `Hash` use. A snapshot's revision determines its
-    /// keys.
+    /// The fields of the snapshots that `Eq` and `Hash` use. The keys are left out, because the
+    /// revision determines them.
     fn identity(&self) -> impl Iterator<Item = (Revision, bool)> {
         self.snapshots.iter().map(|snapshot| (snapshot.revision, snapshot.was_used))
     }
 
-    /// Returns the query if it is stale and can be answered immediately. Otherwise queues it for a
-    /// quorum read, or replies Busy if the queue is full.
+    /// Returns the query if it is a stale read that can be answered immediately. Otherwise queues
+    /// it for a quorum read, or replies `Busy` if the queue is full.
     pub(crate) fn on_query(
         from: ClientId,
         mut query: RangeQuery,
@@ -145,7 +148,8 @@ impl<S: Storage> RangeQueries<S> {
                 })
             }
             QueryKind::Gateways => QueryResult::Part(self.gateways.register(client, &query.keys.first)),
-            // The results of a range delete are served only to a linearizable query.
+            // `Steps` asks for the results of a transaction that deleted a large range. `lib.rs`
+            // serves that if the query is linearizable. A stale query gets no results.
             QueryKind::Steps => QueryResult::Elsewhere { oldest: state.machine.revision() },
             QueryKind::Leases => list_leases(
                 &query.keys,
@@ -227,9 +231,9 @@ impl<S: Storage> RangeQueries<S> {
         if self.cursors.add(query, &page) { QueryResult::Part(page) } else { busy(state) }
     }
 
-    /// Keeps a snapshot of the current keys for a new list. Only a spare snapshot is evicted to
-    /// make space. If the limit is reached and none is spare, the new list's later pages are read
-    /// from the history.
+    /// Keeps a snapshot of the current keys for a new list. If there are too many snapshots, a
+    /// spare one is evicted. If none is spare, no snapshot is taken, and the new list's later pages
+    /// are read from the history.
     fn keep_snapshot(&mut self, state: &State<S>) {
         let is_spare = |it: &RangeSnapshot<S>| !it.is_continued || !self.cursors.is_listing(it.revision);
         let spare =
@@ -270,8 +274,8 @@ impl<S: Storage> RangeQueries<S> {
         }
     }
 
-    /// Drops the kept snapshots, because an installed peer snapshot replaces the storage that they
-    /// read.
+    /// Drops the snapshots that were kept for lists. They refer to the old storage, which a peer's
+    /// state has just replaced.
     pub(crate) fn on_installed(&mut self) {
         self.snapshots.clear();
     }
@@ -281,8 +285,9 @@ impl<S: Storage> RangeQueries<S> {
     }
 }
 
-/// The first leases whose ids are in a range. A client that acts for a user doesn't get the number
-/// of a lease's keys, which would reveal something about keys that it may not read (A7).
+/// Lists the first page of the leases whose ids are in a range. A client that acts for a user isn't
+/// told how many keys each lease has. That would reveal something about keys that the user may not
+/// read (rule A7).
 fn list_leases(numbers: &KeyRange, leases: &Leases, expiry: &LeaseExpiry, is_for_user: bool) -> QueryResult {
     let number = numbers.first.first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
     let after = NonZeroU64::new(number.saturating_sub(1)).map(LeaseId);
@@ -294,7 +299,7 @@ fn list_leases(numbers: &KeyRange, leases: &Leases, expiry: &LeaseExpiry, is_for
     QueryResult::Leases(granted.take(MAX_PAGE_KEYS.get() as usize).collect())
 }
 
-/// The first keys of a range that are attached to a lease.
+/// Lists the first page of the keys in the query's range that are attached to `lease`.
 fn list_lease_keys<S: Storage>(
     query: &RangeQuery,
     lease: LeaseId,
@@ -302,8 +307,9 @@ fn list_lease_keys<S: Storage>(
     state: &State<S>,
 ) -> QueryResult {
     let mut builder = PageBuilder::new(query, state.machine.revision(), state.config.tuning.chunk_bytes);
-    // A lease still lists keys that a range tombstone hides, and only a lookup shows that they are
-    // deleted.
+    // Look up each key if its metadata is wanted, or if a large range delete is still in progress.
+    // During such a delete, the lease still lists the deleted keys, and only a lookup shows that
+    // they are gone.
     let needs_lookup = detail != Detail::Key || !state.machine.storage().is_collected();
     let blank = KeyMetadata { created: Revision::ZERO, modified: Revision::ZERO, version: 0 };
     for key in state.machine.leases().keys_of(lease, query.keys.first.clone()) {

@@ -1,15 +1,19 @@
 //! The bypass: fetches chosen slots from an acceptor while their usual source delivers them too
 //! slowly.
 //!
-//! A [transfer](synod_protocol::transport#transfers), which is a message whose bytes keep arriving,
-//! suspends timeouts. So a learner with a congested link to the leader, or to the source of its
-//! catch-up, would fall further and further behind. Once polls show that slots are late, the
-//! learner *races* an acceptor against that link, like a hedged request (Dean and Barroso, "The
-//! Tail at Scale", 2013). If the acceptor wins, it is asked again. If it is slow too, the learner
-//! closes the connection, which cancels the rest of the reply. So if the links to all peers are
-//! slow, little data is sent twice, and none while no client is waiting.
+//! A [transfer](synod_protocol::transport#transfers) is a large message that is still arriving.
+//! Timeouts are suspended during a transfer. So if the link to the leader or to another source is
+//! congested, no timeout makes the learner switch sources, and it would fall further and further
+//! behind.
 //!
-//! Safety doesn't depend on the bypass, because chosen values are the same from any source (S7).
+//! To detect this, the learner *polls* the acceptors for the last slot that they have. If the usual
+//! source is late with those slots, the learner also requests them from an acceptor. This *race* is
+//! like a hedged request (Dean and Barroso, "The Tail at Scale", 2013). If the acceptor wins, it is
+//! asked again. If it is slow too, the learner closes the connection to cancel the rest of the
+//! reply. So little data is sent twice even if all links are slow. There are no races while no
+//! client is waiting.
+//!
+//! Safety doesn't depend on the bypass, because chosen values are the same from any source.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,16 +25,17 @@ use tracing::info;
 use super::catch_up::POLL;
 use crate::timer::Out;
 
-/// The time between two polls, in multiples of `patience_ms`. Slots count as late if one poll has
-/// reported them, and they haven't been delivered by the next poll.
+/// The time between two polls, as a multiple of the learner's basic timeout, `patience_ms`. Slots
+/// count as late if one poll has reported them, and they haven't been delivered by the next poll.
 const PERIOD_TIMEOUTS: u64 = 4;
-/// To win a race, an acceptor must reply within the time for which slots have been late, divided by
-/// this number.
+/// To win a race, an acceptor must be this many times faster than the usual source. For example, if
+/// slots have been late for 8 seconds, it must reply within 2 seconds.
 const REQUIRED_SPEEDUP: u64 = 4;
-/// The longest time for a race, and the longest pause of a transfer before the bypass ends, in
-/// multiples of `patience_ms`.
+/// The longest duration of a race, as a multiple of `patience_ms`. The bypass also ends if no
+/// transfer was seen for this long.
 const MAX_TIMEOUTS: u64 = 16;
-/// After a lost race, the pause before the next race is this many times the lost race's duration.
+/// After the acceptor has lost a race, the next race waits this many times as long as that race
+/// took.
 const PAUSE_FACTOR: u64 = 8;
 
 /// The state of the bypass, which exists only while slots arrive as a slow transfer.
@@ -47,8 +52,8 @@ pub(super) struct Bypass {
     /// The acceptors in the order in which they are raced. Initially, this is the order of their
     /// replies to a poll.
     sources: VecDeque<AcceptorId>,
-    /// The current race, which is with the first of `sources`: the first slot requested, and the
-    /// milliseconds since the request.
+    /// The current race: the first slot that was requested, and the milliseconds since the request.
+    /// The request went to the first acceptor in `sources`.
     race: Option<(Slot, u64)>,
     /// Milliseconds until the next race.
     pause_ms: u64,
@@ -62,7 +67,8 @@ pub(super) struct Context<'a> {
     /// arrived by a route other than the bypass.
     pub(super) next: Slot,
     pub(super) delivered: Slot,
-    /// Whether a slow transfer is in progress with any node other than the winner or a client.
+    /// Whether a transfer is in progress with any node. Transfers with clients, or with the winner
+    /// of the last race, don't count.
     pub(super) is_trickling: bool,
     pub(super) connected: &'a BTreeSet<NodeId>,
     pub(super) transfers: &'a BTreeSet<NodeId>,
@@ -78,7 +84,8 @@ impl Bypass {
     /// Advances the timers by `elapsed_ms`. Returns whether the bypass is still needed.
     pub(super) fn on_tick(&mut self, elapsed_ms: u64, now: &Context<'_>, effects: &mut Out) -> bool {
         self.since_transfer_ms = if now.is_trickling { 0 } else { self.since_transfer_ms + elapsed_ms };
-        // TCP pauses for seconds on a link with heavy packet loss.
+        // Keep the bypass for a while if the transfer stops but slots are still missing. On a link
+        // with heavy packet loss, TCP pauses for seconds.
         let is_paused =
             self.since_transfer_ms < MAX_TIMEOUTS * now.times.patience_ms() && now.delivered < self.held;
         let is_needed = now.is_trickling || is_paused;
@@ -103,8 +110,9 @@ impl Bypass {
 
         self.pause_ms = self.pause_ms.saturating_sub(elapsed_ms);
         let Some(((_, race_ms), source)) = self.race.as_mut().zip(self.sources.front().copied()) else {
-            // An acceptor that is already sending is the slow source itself. Skip it, because a
-            // lost race would close its connection.
+            // No race is running, so begin one. Skip an acceptor that is already in a transfer,
+            // unless it won the last race. It is the slow source itself, and losing a race would
+            // close its connection.
             match self.sources.front() {
                 Some(first) if self.winner != Some(*first) && now.transfers.contains(&(*first).into()) => {
                     self.sources.rotate_left(1);
@@ -133,8 +141,8 @@ impl Bypass {
         }
     }
 
-    /// Handles an acceptor's reply to a Fetch. Call this before its values are learned. Returns
-    /// whether that Fetch was the current race.
+    /// Handles an acceptor's reply to a Fetch. Call this before its values are added to the log.
+    /// Returns whether that Fetch was the current race.
     pub(super) fn on_fetched(
         &mut self,
         from: AcceptorId,
@@ -161,7 +169,7 @@ impl Bypass {
                 self.begin_race(after, effects);
             }
         } else if self.held >= next {
-            // Another acceptor has more slots.
+            // This acceptor had nothing new, but another has more slots. Race the next one.
             self.sources.rotate_left(1);
         }
         true

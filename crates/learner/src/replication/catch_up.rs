@@ -1,13 +1,15 @@
 //! Catch-up: fetches missing slots from acceptors and peers, round robin.
 //!
 //! Each learner starts with a different source. If a source has nothing or doesn't reply in time,
-//! the next source is asked, with exponential backoff. Normally, one Fetch is in flight at a time.
-//! If a reply arrives slowly, as a [transfer](synod_protocol::transport#transfers), the timeout is
-//! suspended. Fetches are then pipelined, so that the slow link doesn't idle for a round trip after
-//! each reply.
+//! the next source is asked, with exponential backoff.
 //!
-//! This module also detects that log truncation has removed the next slot everywhere (S11). The log
-//! checks the fetched values.
+//! Normally, one Fetch is in flight at a time. On a slow link, a reply may become a
+//! [transfer](synod_protocol::transport#transfers): a large message that is still arriving. The
+//! timeout is then suspended. Fetches are also pipelined, so that the link doesn't idle for a round
+//! trip after each reply.
+//!
+//! This module also detects when log truncation has removed the next slot everywhere, so that the
+//! learner needs a snapshot. The fetched values themselves are handled in `log.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
@@ -23,15 +25,15 @@ use crate::config::Config;
 use crate::state::State;
 use crate::timer::{Out, Timer};
 
-/// The first and last slot of a poll. A poll is a Fetch that requests no values, only the last slot
-/// that its receiver has.
+/// The slot number that marks a Fetch as a *poll*, when used as both its first and last slot. A
+/// poll requests no values, and only asks for the last slot that its receiver has.
 pub(super) const POLL: Slot = Slot::ZERO;
 /// The number of Fetches in flight on a low-bandwidth link.
 const WINDOW: usize = 3;
-/// The timeout of a Fetch doubles at most this often.
+/// The timeout of a Fetch doubles at most this many times.
 const MAX_DOUBLINGS: u32 = 3;
-/// For a gap of more than this many slots, the timeout starts four times as long. The source must
-/// read a large reply from its disk, and a duplicate request would be costly.
+/// If more than this many slots are missing, the timeout starts out four times as long. The source
+/// needs time to read a large reply from its disk, and a duplicate request would be costly.
 const LONG_GAP_SLOTS: u64 = 8;
 
 /// The pipelined Fetches to one source.
@@ -44,16 +46,16 @@ struct Pipeline {
     slot_bytes: u64,
 }
 
-/// The state of the timeout backoff. It affects only how soon slots arrive, so `Eq` and `Hash`
+/// The state of the exponential backoff. It affects only how soon slots arrive, so `Eq` and `Hash`
 /// ignore it.
 #[derive(Clone, Debug, Default)]
 struct Timeouts {
-    /// How often the timeout is doubled. It rises with each timeout, and falls with each timely
-    /// reply.
+    /// How many times the timeout is doubled. It rises with each timeout, and falls with each
+    /// timely reply.
     doublings: u32,
-    /// The source that timed out last. Its reply may have begun to arrive since.
+    /// The source that timed out last. Its reply may still be on its way, as a transfer.
     overdue: Option<NodeId>,
-    /// The timeout before any doubling, when the timer was set.
+    /// The value of `catch_up_ms`, the undoubled timeout, when the timer was set.
     base_ms: u64,
 }
 
@@ -83,8 +85,8 @@ pub(super) struct CatchUp {
     timeouts: Timeouts,
     /// The first missing slot when the timer was set. Absent while the timer isn't set.
     timer_slot: Option<Slot>,
-    /// The sources that lack the next slot, each with the first slot that it keeps, or with zero if
-    /// it didn't reply.
+    /// The sources that lack the next slot. Each has its floor (the first slot that it keeps), or
+    /// zero if it didn't reply.
     floors: BTreeMap<NodeId, Slot>,
 }
 
@@ -98,9 +100,10 @@ impl CatchUp {
         self.floors.clear();
     }
 
-    /// Sets the timer for the missing slot `next`, unless it is already set. The timer is also
-    /// reset if the timeout has shrunk a lot, because a pause of either process looks like a round
-    /// trip of seconds.
+    /// Sets the timer for the missing slot `next`, unless it is already set.
+    ///
+    /// A running timer is replaced if the timeout has shrunk a lot since it was set. The timeout
+    /// adapts to measured round trips, so a paused process can briefly inflate it to seconds.
     pub(super) fn ensure_timer(&mut self, next: Slot, config: &Config, effects: &mut Out) {
         if self.timer_slot.is_none() || self.timeouts.base_ms > 4 * config.tuning.times.catch_up_ms {
             self.set_timer(next, 0, config, effects);
@@ -157,8 +160,8 @@ impl CatchUp {
         }
     }
 
-    /// Requests the first slots of `gap` that aren't in flight yet, if the window has space.
-    /// Returns their estimated size in bytes.
+    /// Requests the first slots of `gap` that aren't in flight yet, unless `WINDOW` Fetches are in
+    /// flight. Returns the estimated size of those slots in bytes.
     pub(super) fn fetch_ahead(&mut self, gap: SlotRange, config: &Config, effects: &mut Out) -> Option<u64> {
         let Pipeline { source, ranges, slot_bytes } =
             self.pipeline.as_mut().filter(|it| it.ranges.len() < WINDOW)?;
@@ -167,8 +170,9 @@ impl CatchUp {
             first = range.last.next();
         }
 
-        // Request only three quarters of a chunk. A source truncates its reply at one chunk, which
-        // would leave a hole before the next range.
+        // Request only about three quarters of `chunk_bytes`, because the size is an estimate. A
+        // source cuts its reply off at `chunk_bytes`, which would leave a hole before the next
+        // range.
         let slots = (config.tuning.chunk_bytes / 4 * 3 / *slot_bytes).max(1);
         let later = ranges.iter().filter(|range| range.first > first).map(|range| range.first.previous());
         let range = SlotRange::new(first, later.fold(first.plus(slots - 1).min(gap.last), Slot::min))?;
@@ -193,8 +197,9 @@ impl CatchUp {
         waits
     }
 
-    /// Handles a late reply that arrived as a transfer and delivered the slots below `next`.
-    /// Returns whether it replaces the awaited reply. If so, catch-up continues with `source`.
+    /// Handles a reply from `source` that arrived after its timeout, as a transfer, and delivered
+    /// the slots below `next`. If that makes the Fetch to another source obsolete, catch-up returns
+    /// to `source`, and the result is true.
     pub(super) fn accept_late_reply(&mut self, source: NodeId, next: Slot) -> bool {
         let is_superseded = self.in_flight.is_some_and(|(asked, first)| asked != source && first < next);
         if !is_superseded || self.timeouts.overdue != Some(source) {
@@ -210,8 +215,9 @@ impl CatchUp {
         self.position = self.sources.iter().position(|known| *known == source).unwrap_or(self.position);
     }
 
-    /// Records that `source` doesn't have `next`, and keeps the slots from `floor` on. If no
-    /// connected source has `next` any more, returns the lowest floor above `next`.
+    /// Records that `source` lacks the slot `next`, and keeps only the slots from `floor` on.
+    /// Returns `Some` once it is clear that `next` was truncated at every connected source. The
+    /// value is the lowest of their floors above `next`.
     pub(super) fn on_missing(
         &mut self,
         source: NodeId,
@@ -219,9 +225,9 @@ impl CatchUp {
         next: Slot,
         connected: &BTreeSet<NodeId>,
     ) -> Option<Slot> {
-        // Until an acceptor reports a floor above the slot, the slot may only be late. A peer keeps
-        // only a short tail, while acceptors that are slow or not connected yet may have
-        // everything.
+        // Start to collect floors only once an acceptor has reported a floor above the slot. Until
+        // then, the slot may just be late. A peer's floor proves nothing, because peers keep only
+        // the latest slots, while a slow or unconnected acceptor may still have everything.
         let is_truncated = floor > next && matches!(source, NodeId::Acceptor(_));
         if !is_truncated && self.floors.is_empty() {
             return None;
@@ -232,14 +238,15 @@ impl CatchUp {
         self.floors.values().copied().filter(|floor| all && *floor > next).min()
     }
 
-    /// Treats the floor of `source` as evidence of log truncation, even if it is only the start of
-    /// a peer's tail.
+    /// Counts the floor of `source` as evidence of log truncation, even if `source` is a peer.
+    /// Normally a peer's floor doesn't count, because peers keep only the latest slots.
     pub(super) fn suspect_truncation(&mut self, source: NodeId, floor: Slot) {
         self.floors.insert(source, floor);
     }
 
-    /// Whether a source has reported the next slot as truncated, and the next source hasn't been
-    /// asked for that slot yet. False while no peer is connected, because then no snapshot could be
+    /// Whether to ask the next source right away, in order to confirm that the missing slot was
+    /// truncated. That is so if some source has reported the truncation, and the next source hasn't
+    /// been asked yet. Always false while no peer is connected, because then no snapshot could be
     /// fetched anyway.
     pub(super) fn is_confirming_truncation(&self, connected: &BTreeSet<NodeId>) -> bool {
         !self.floors.is_empty()
@@ -249,7 +256,7 @@ impl CatchUp {
                 .is_some_and(|next| !self.floors.contains_key(&self.sources[next]))
     }
 
-    /// Forgets which sources lack the next slot, because the next slot has changed.
+    /// Forgets which sources lacked the next slot, because that slot has been applied.
     pub(super) fn on_progress(&mut self) {
         self.floors.clear();
     }
@@ -260,8 +267,8 @@ impl CatchUp {
         let timer_slot = self.timer_slot.take();
         if let Some((silent, _)) = self.in_flight.take() {
             // If other sources have truncated the slot, count the silent source as lacking it too.
-            // An acceptor with a new disk is connected but never answers, so the wait would be
-            // endless.
+            // Otherwise the learner could wait forever, because an acceptor with a new disk is
+            // connected but never answers.
             if !self.floors.is_empty() {
                 self.floors.insert(silent, Slot::ZERO);
             }

@@ -1,6 +1,7 @@
-//! Demand: tracks whether clients are waiting for this learner. If they are, the learner asks the
-//! leader to stream chosen values immediately. Otherwise it asks for many values in one message,
-//! after a short delay.
+//! Demand: tracks whether clients are waiting for this learner to apply slots. If they are, the
+//! learner asks the leader to stream each chosen value immediately. Otherwise it lets the leader
+//! delay values briefly, and send many in one message. The learner states its choice in its
+//! *subscription*, which it repeats to the proposers at each tick.
 //!
 //! Each message takes processor time, however small it is. Fewer messages leave that time to the
 //! processes that do have waiting clients. Safety doesn't depend on this, because any message may
@@ -9,17 +10,17 @@
 use synod_protocol::message::StreamMode;
 use synod_protocol::tuning::Tuning;
 
-/// A reader counts as demand for this many subscription ticks after its last linearizable read,
-/// because it will probably read again.
+/// A linearizable read counts as demand for this many ticks, because its client will probably read
+/// again.
 const READER_TICKS: u32 = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Demand {
-    /// Whether leaders can delay values at all.
+    /// Whether the configuration allows leaders to delay values. If not, there is always demand.
     is_thrifty: bool,
-    /// Whether the last subscription announced that clients wait.
+    /// Whether the last subscription said that clients are waiting.
     is_announced: bool,
-    /// Subscription ticks until the last reader stops counting as demand.
+    /// Ticks until the last linearizable read stops counting as demand.
     reader_ticks: u32,
 }
 

@@ -1,14 +1,19 @@
 //! Measures whether this learner is keeping up with the log, catching up, or stuck.
 //!
-//! If none of a leader's learners can apply a write, no client gets a reply. So proposers rank
-//! their fitness to lead by the lag that their learners report. Only progress is measured, whatever
-//! the cause of a lag: the learner may be unable to reach a source of its next slot, or its apply
-//! loop may be stalled. Safety doesn't depend on this.
+//! A leader is useless if none of the learners that it reaches can apply a write, because clients
+//! then get no replies. So each learner reports its lag to the proposers, which use it to rank
+//! their fitness to lead. The lag is reported as a `Handicap`: `LearnerBehind` if the learner is
+//! catching up, and `NoLearner` if it is stuck.
+//!
+//! Only progress is measured, so the cause of a lag doesn't matter. For example, the learner may be
+//! unable to reach a source of its next slot, or its apply loop may be stalled. Safety doesn't
+//! depend on this measurement.
 
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{Handicap, Slot};
 
-/// A learner is behind if applying a chosen slot takes longer than this many times `patience_ms`.
+/// A learner is behind if it takes too long to apply a slot that it knows to be chosen. The limit
+/// is this multiple of the learner's basic timeout, `patience_ms`.
 const BEHIND_TIMEOUTS: u64 = 2;
 /// A learner is stuck if it makes no progress for this many times `patience_ms`.
 const STUCK_TIMEOUTS: u64 = 4;
@@ -24,8 +29,8 @@ pub(super) struct Position {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Lag {
     position: Position,
-    /// The chosen slot whose application is being timed, and the milliseconds since it became the
-    /// target.
+    /// The lag is sampled with one slot at a time. `target` is the last chosen slot when the sample
+    /// began, and `target_ms` is the time since then.
     target: Slot,
     target_ms: u64,
     /// The milliseconds that it took to reach the previous target.
@@ -38,21 +43,22 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// The handicap that a leader would have if this were its only learner.
+    /// The lag, as the handicap of a leader that could reach only this learner.
     pub(super) fn handicap(&self) -> Handicap {
         self.handicap
     }
 
-    /// Whether the learner lags, and hasn't yet caught up since its start. A later lag doesn't
-    /// count, because all learners may share it.
+    /// Whether the learner is lagging, and has never been caught up since it started. A lag that
+    /// begins later doesn't count, because it may affect all learners alike.
     #[inline]
     pub(super) fn is_recovering(&self) -> bool {
         self.handicap != Handicap::None && !self.has_caught_up
     }
 
-    /// Updates the handicap after `elapsed_ms`. The slots up to `known` are chosen. `is_fetching`
-    /// means that the bytes of a reply keep arriving, or that the rate limit delays the next
-    /// request.
+    /// Updates the handicap after `elapsed_ms`. The slots up to `known` are chosen.
+    ///
+    /// `is_fetching` means that a large reply is still arriving, or that a rate limit delays the
+    /// next request. Such a learner doesn't count as stuck.
     pub(super) fn on_tick(
         &mut self,
         elapsed_ms: u64,

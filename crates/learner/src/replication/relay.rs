@@ -1,12 +1,17 @@
 //! Relaying: a learner that doesn't hear from a leader follows the log through the nodes that it
 //! can reach.
 //!
-//! Two sites may be partitioned from each other while a third site reaches both. The cut-off
-//! learner then polls acceptors and peers for their progress, and [catch-up](super::catch_up)
-//! fetches their slots. The learner also asks its peers whether they hear the leader. The first
-//! peer that does becomes its *relay*, which forwards the leader's stream in one direction, and
-//! clients' commands in the other. A message passes through at most one relay. Safety doesn't
-//! depend on this, because chosen values are the same from any source (S7).
+//! Two sites may be partitioned from each other while a third site reaches both. A learner that is
+//! cut off from the leader then does two things:
+//!
+//! - It polls acceptors and peers for their last slot, and [catch-up](super::catch_up) fetches the
+//!   slots that it lacks.
+//! - It asks its peers whether they hear the leader. The first peer that does becomes its *relay*,
+//!   and the cut-off learner is that peer's *follower*. The relay forwards the leader's stream of
+//!   chosen values in one direction, and clients' commands in the other.
+//!
+//! A message passes through at most one relay. Safety doesn't depend on relaying, because chosen
+//! values are the same from any source.
 
 use std::collections::BTreeMap;
 
@@ -84,9 +89,11 @@ impl Relay {
         }
     }
 
-    /// Counts one tick. If this learner is cut off, sends `request(true)` to its relay, or
-    /// `request(false)` to all connected peers if it has no relay. Returns whether the learner must
-    /// poll.
+    /// Counts one tick. Returns whether the learner must poll acceptors and peers.
+    ///
+    /// If the learner is cut off, it asks its relay to keep forwarding. Without a relay, it asks
+    /// all connected peers whether they hear the leader. `request` builds the message, and its
+    /// argument says whether the recipient is the relay.
     pub(crate) fn on_tick<S: Storage>(
         &mut self,
         request: impl Fn(bool) -> Control,
@@ -100,7 +107,8 @@ impl Relay {
             *ticks > 0
         });
 
-        // Don't expire a relay during a transfer, because its replies are queued behind its stream.
+        // Don't expire the relay while a large message from it is still arriving. Its replies to
+        // this learner's requests are queued behind that message.
         let is_streaming = self.via().is_some_and(|peer| state.has_transfer(peer));
         let via = self.via.filter(|_| self.is_cut_off());
         self.via = via.and_then(|(peer, ticks)| Some((peer, ticks.checked_sub(u8::from(!is_streaming))?)));
@@ -120,7 +128,8 @@ impl Relay {
     }
 
     /// Handles the request of a cut-off peer, if this learner hears the leader. `unsettled` is a
-    /// slot that the peer's reads wait for, and that isn't known to be chosen.
+    /// slot that the peer's reads wait for, but that isn't known to be chosen. The leader is asked
+    /// to get a value chosen in that slot.
     pub(crate) fn on_follow<S: Storage>(
         &mut self,
         from: LearnerId,
