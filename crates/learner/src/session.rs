@@ -1,9 +1,15 @@
 //! Client sessions: routes the outcomes of applied commands to the clients that wait for them.
 //!
-//! Retries are idempotent (S9) because the state machine deduplicates them by session and sequence
-//! number, and caches their replies. A client attaches its session to one learner. That learner
-//! sends each reply as the command is applied, and sends the cached replies again when the client
-//! reattaches or a snapshot has skipped their slots.
+//! A client *attaches* its session to one learner. That learner sends the client these messages:
+//!
+//! - A *reply* with the outcome of each command, when the command is applied.
+//! - For a transaction, also the *results* of its steps.
+//! - For some writes of a gateway, also a *receipt*. It has extra details that the gateway needs
+//!   for its etcd response, such as the revision.
+//!
+//! The state machine deduplicates commands by session and sequence number, so that a retried
+//! command takes effect only once (safety rule S9). It also caches the replies. The learner sends
+//! them from that cache when the client reattaches, or when a snapshot has skipped their slots.
 
 mod attachments;
 mod expiry;
@@ -94,7 +100,7 @@ impl Sessions {
         }
         effects.send(from, ToClient::Attached { session: Some(session), state: attach_state });
 
-        // A client can't have more pending commands than fit its session window, so ignore any
+        // The session window limits how many commands a client may have pending, so ignore any
         // excess.
         pending.truncate(usize::try_from(state.config.limits.session_window).unwrap_or(usize::MAX));
         self.receipts.resend(from, session, &pending, effects);
@@ -103,8 +109,9 @@ impl Sessions {
         }
     }
 
-    /// Attaches a client to the session that it has proposed to open under `nonce`. The session may
-    /// not exist yet.
+    /// Attaches a client to a session that it has asked to open, and whose id it doesn't know yet.
+    /// The client identifies the session by `nonce`, the random number in its request. The session
+    /// may not exist yet.
     fn on_attach_nonce<S: Storage>(
         &mut self,
         from: ClientId,
@@ -142,8 +149,8 @@ impl Sessions {
         }
     }
 
-    /// Sends attached gateways the receipts of their writes. The receipts arrive before the
-    /// replies.
+    /// Stores receipts, and sends them to the attached gateways. The receipts arrive before the
+    /// replies, so a gateway has both when it builds its response.
     #[cold]
     pub(crate) fn send_receipts<S: Storage>(
         &mut self,
@@ -224,7 +231,7 @@ impl Sessions {
     }
 
     /// Sends attached clients the outcomes of the slots that an installed snapshot has skipped: the
-    /// cached replies (S9), and which sessions were opened or have ended.
+    /// cached replies, and which sessions were opened or have ended.
     pub(crate) fn on_installed<S: Storage>(
         &mut self,
         admission: &Admission,
@@ -263,8 +270,8 @@ impl Sessions {
     }
 }
 
-/// Logs an Attach that exceeds the limit. Attachments are limited because each takes memory until
-/// its client disconnects (I14). The client will retry.
+/// Logs that an Attach is ignored because too many clients are attached. Their number is limited
+/// because each attachment takes memory until its client disconnects. The client will retry.
 fn ignore_attach_over_limit(from: ClientId) {
     warn!(%from, "ignores an Attach: too many clients are attached already");
 }

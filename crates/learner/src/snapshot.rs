@@ -1,10 +1,11 @@
 //! Snapshot transfer: how a learner gets the whole state from a peer when log truncation has
-//! removed the slots that it needs (S11), as with Raft's InstallSnapshot. Backups use the same
-//! sender.
+//! removed the slots that it needs, as with Raft's InstallSnapshot. A snapshot is the complete
+//! state at one slot. Clients that make a backup fetch a snapshot in the same way.
 //!
-//! The [receiver] requests the snapshot in chunks, under a [rate limit](rate_limit) if it is a new
-//! learner. The [sender] keeps a snapshot for each transfer, and [pins the log](log_pins) that
-//! receivers need after the snapshot. A snapshot is the complete state at its slot (I10).
+//! The [receiver] requests the snapshot in chunks. If it is a new learner, a [rate
+//! limit](rate_limit) applies. The [sender] keeps the snapshot until the transfer ends. It also
+//! makes the acceptors [keep the log](log_pins) after the snapshot's slot, because the receiver
+//! needs that part of the log next.
 
 mod keyless;
 mod log_pins;

@@ -1,19 +1,24 @@
-//! Watches: a client asks for the next changes of some keys, and is answered once there are any.
+//! Watches: a client asks for the next changes of some keys, and is answered as soon as there are
+//! any.
 //!
-//! A watch is a long poll. The [history](crate::history) is its only source, both for changes that
-//! were just applied and for older ones. A request that is answered is forgotten, and the client
-//! asks again from the cursor at which the reply ends. So no queue can grow here (I14), and the
-//! client may continue at any learner, getting each change once and in order (D17, D18, D21).
+//! A watch is a long poll. The request has a *cursor*, the position up to which the client has the
+//! changes. The reply has the next changes from the [history](crate::history), and a new cursor.
+//! The learner then forgets the watch, and the client asks again with the new cursor. So no queue
+//! of events can grow here. The client may also continue at any other learner, and still gets each
+//! change once and in order (rule D18).
 //!
-//! As in etcd's watchable store, a watch is either [unsynced], and scans the history, or
-//! [synced], and waits for the next slot that changes its keys.
+//! As in etcd's watchable store, a watch is either [unsynced] or [synced]. An unsynced watch is
+//! behind, and scans the history. A synced watch is up to date, and waits for the next slot that
+//! changes its keys.
 //!
-//! A synced watch that loses its permission ends with that change, and not in place of its next
-//! event, which a client that watches again would miss (A7).
+//! If a user loses the permission for a synced watch, the watch ends immediately (A7: users see
+//! only the keys that their roles allow). If it ended only at its next event, a client that then
+//! started a new watch would miss that event.
 //!
-//! A restored cluster reuses revisions of the old one. So in a restored cluster, a watch from a
-//! revision that the cluster hasn't reached belongs to another history, and ends. Whether the
-//! cluster was restored is replicated state; below cluster version 3, only the history records it.
+//! A cursor may be ahead of this learner. Usually the learner just lags, and the watch waits. But a
+//! cluster that was restored from a backup reuses revision numbers of the original cluster. There,
+//! a cursor beyond the cluster's revision stems from the original cluster, and the watch must end.
+//! A read barrier tells the two cases apart.
 
 mod event_batch;
 mod synced;
@@ -43,24 +48,27 @@ use unsynced::{MIN_BATCHED_WATCHES, SharedScan};
 /// The watches that haven't been answered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Watches {
-    /// Watches that arrived in a row, and will be handled together. Empty between batches.
+    /// Watches that have arrived consecutively, and will be handled together. They are handled
+    /// before the current batch of events ends.
     arrived: Vec<(Watcher, WatchRequest)>,
     synced: SyncedWatches,
-    /// Watches whose cursor is ahead of this learner, and that would end as denied or as of another
-    /// history, until a quorum read has shown whether the learner only lags.
+    /// The watches that wait for a read barrier. Each has a cursor ahead of this learner, and
+    /// either lacks permission or may stem from before a restore. The watch isn't refused before
+    /// the barrier completes, because this learner may only be lagging.
     ahead: BTreeSet<WatchId>,
-    /// The number of changes of users and roles when the synced watches were last checked.
+    /// The count of changes to users and roles when the permissions of the synced watches were last
+    /// checked.
     checked_rights: u64,
 }
 
-/// Who has sent a watch, and what its events carry.
+/// The client that has sent a watch, and whether its events must include the keys' previous values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Watcher {
     client: ClientId,
     old_values: OldValues,
 }
 
-/// What new watches borrow from other subsystems.
+/// The other subsystems that are borrowed to handle new watches.
 pub(crate) struct WatchContext<'a, S: Storage> {
     pub(crate) history: &'a History,
     pub(crate) admission: &'a mut Admission,
@@ -69,14 +77,18 @@ pub(crate) struct WatchContext<'a, S: Storage> {
     pub(crate) state: &'a State<S>,
 }
 
+/// Whether the cluster was restored from a backup. The replicated state records this from cluster
+/// version 3 on. At lower versions, only the history does.
 fn is_restored<S: Storage>(history: &History, state: &State<S>) -> bool {
     state.machine.is_restored() || history.is_restored()
 }
 
 impl Watches {
     /// Queues a watch. [`Watches::handle_arrived`] must be called before any other kind of message
-    /// is handled: from the reply to a later range query, a client concludes that its unanswered
-    /// watches have missed nothing (D18).
+    /// is handled.
+    ///
+    /// Clients rely on that order. If a later range query is answered while a watch isn't, the
+    /// client concludes that the watched keys haven't changed (D18).
     pub(crate) fn on_watch(&mut self, client: ClientId, watch: WatchRequest, old_values: OldValues) {
         self.arrived.push((Watcher { client, old_values }, watch));
     }
@@ -86,7 +98,7 @@ impl Watches {
         !self.arrived.is_empty()
     }
 
-    /// Answers the queued watches, or makes them synced.
+    /// Handles the queued watches. Each is either answered, or stored to wait for changes.
     pub(crate) fn handle_arrived<S: Storage>(
         &mut self,
         context: &mut WatchContext<'_, S>,
@@ -99,6 +111,8 @@ impl Watches {
                 false => self.handle(from, watch, None, context, effects),
             }
         }
+
+        // Sort the watches by cursor, so that they can share one pass over the history.
         unsynced.sort_by_key(|(_, watch)| watch.after);
         let (is_batched, mut shared) = (unsynced.len() >= MIN_BATCHED_WATCHES.get(), SharedScan::default());
         for (from, watch) in unsynced {
@@ -106,7 +120,8 @@ impl Watches {
         }
     }
 
-    /// Handles one watch. In a batched catch-up, it shares its scan of the history with others.
+    /// Answers one watch, or stores it to wait for changes. `shared` is a scan of the history that
+    /// it shares with other watches, if there is one.
     fn handle<S: Storage>(
         &mut self,
         Watcher { client: from, old_values }: Watcher,
@@ -118,14 +133,19 @@ impl Watches {
         let (history, admission, state) = (context.history, &mut *context.admission, context.state);
         let reservation = Reservation::new(admission.memory_owner(from), &keys);
         truncate_bounds(&mut keys, state);
-        // The request may have been sent twice.
+
+        // Replace any watch with the same id, because the request may have been sent twice.
         self.cancel(from, id);
-        // A client that has seen more than is applied here waits until this learner has caught up.
+
+        // If the client's cursor is ahead of this learner, keep that cursor. The watch then waits
+        // until the learner has caught up.
         let newest = state.machine.revision();
         let upto = after.max(cursor_after(newest));
         let no_events = || at_once.then(|| QueryResult::Changes { events: Vec::new(), upto });
+
         let admitted = admission.admit(from, Request::Watch(&keys), state);
-        // A learner that is behind the client may not know its rights yet.
+        // If this learner is behind the client, it may not have applied the grant of the permission
+        // yet. So don't refuse the watch before a read barrier.
         let may_lag = after.revision > newest && matches!(admitted, Err(Rejection::Denied(_)));
         let result = if !may_lag && let Err(rejection) = admitted {
             Some(rejection.into_result(state))
@@ -150,14 +170,16 @@ impl Watches {
                 }
             }
         };
+
         match result.inspect(|result| admission.charge_result(from, result)) {
             Some(result) => send_result(from, id, result, state, effects),
             None => self.synced.insert((from, id), keys, upto, old_values, reservation),
         }
     }
 
-    /// A quorum read is complete: everything that was acknowledged before request `id` arrived is
-    /// applied. Returns whether that request was the read barrier of a watch.
+    /// Called when the quorum read for the client's request `id` is complete, so that this learner
+    /// is no longer lagging behind that request. Returns whether the request was the read barrier
+    /// of a watch. If so, the watch is refused, or its client is asked to send it again.
     pub(crate) fn on_read_barrier<S: Storage>(
         &mut self,
         client: ClientId,
@@ -183,13 +205,13 @@ impl Watches {
         was_ahead
     }
 
-    /// The client doesn't wait for this watch any more.
+    /// Forgets a watch for which the client is no longer waiting.
     pub(crate) fn cancel(&mut self, client: ClientId, id: u64) {
         self.synced.remove((client, id));
     }
 
-    /// A slot was applied on top of revision `before`. Answers the synced watches whose keys it
-    /// changed.
+    /// Answers the synced watches whose keys have changed in the slot that was just applied.
+    /// `before` is the revision before that slot.
     #[inline]
     pub(crate) fn on_applied<S: Storage>(
         &mut self,
@@ -215,9 +237,13 @@ impl Watches {
         if !may_serve(state) {
             return self.end_synced(|_, _| true, &busy(state), state, effects);
         }
+
         let (watchable_after, newest) = (history.watchable_after(), state.machine.revision());
         if before < watchable_after {
-            // The slot has changed more than the history retains, or has ended a restore.
+            // The history lacks some of this slot's changes, because the slot has changed more than
+            // the history retains, or has completed a restore. Watches that need those changes must
+            // try another learner. Watches that are ahead are sent again, so that they are checked
+            // for a restore.
             let result = QueryResult::Elsewhere { oldest: history.oldest_readable() };
             self.end_synced(|_, cursor| cursor.revision < watchable_after, &result, state, effects);
             self.end_synced(
@@ -227,9 +253,11 @@ impl Watches {
                 effects,
             );
         }
+
         if history.has_pending_deletes(&KeyRange::all(), before) {
-            // Watches of keys under a range tombstone retry until those are collected. Silence
-            // would mean that nothing has changed (D18).
+            // A large range delete hasn't added its events to the history yet. Tell the watches of
+            // those keys to retry. If they got no answer, their clients would conclude that nothing
+            // has changed (D18).
             self.end_synced(
                 |keys, _| history.has_pending_deletes(keys, before),
                 &busy(state),
@@ -237,6 +265,8 @@ impl Watches {
                 effects,
             );
         }
+
+        // Collect the slot's events for each watch of a changed key.
         let mut batches: BTreeMap<WatchId, EventBatch> = BTreeMap::new();
         let scanned = history.changes(before.max(watchable_after), u64::MAX, &mut |_, change| {
             let mut shared = [None, None];
@@ -259,7 +289,9 @@ impl Watches {
         if scanned.is_err() {
             return self.end_synced(|_, _| true, &busy(state), state, effects);
         }
-        // A batch stays empty if its client has had these changes from another learner.
+
+        // Skip the empty batches. A batch is empty if its client has already received these changes
+        // from another learner.
         let due = batches.into_iter().filter(|(_, batch)| batch.is_full() || !batch.is_empty());
         for (watch @ (client, id), batch) in due {
             let admitted = admission.admit(client, Request::WatchEvents(self.synced.keys(watch)), state);
@@ -274,20 +306,21 @@ impl Watches {
         }
     }
 
-    /// Ends the synced watches whose clients may not read their keys any more.
+    /// Ends the synced watches whose clients have lost the permission to read their keys.
     #[cold]
     fn end_denied<S: Storage>(&mut self, admission: &mut Admission, state: &State<S>, effects: &mut Out) {
         self.checked_rights = state.machine.authorizer().rights().changes;
         for watch @ (client, id) in self.synced.matching(|_, _| true) {
             let admitted = admission.admit(client, Request::WatchEvents(self.synced.keys(watch)), state);
             let Err(Rejection::Denied(refusal)) = admitted else { continue };
-            // Its read barrier decides.
+            // This watch is decided when its read barrier completes.
             if self.ahead.contains(&watch) {
                 continue;
             }
 
-            // A learner that is behind the client may have yet to apply a later grant. The retry
-            // waits for a read barrier.
+            // If this learner is behind the client, a later slot may grant the permission again. So
+            // ask the client to retry instead of refusing it. The retried watch waits for a read
+            // barrier.
             let may_lag = self.synced.cursor(watch).revision > state.machine.revision();
             let result = if may_lag { QueryResult::RETRY_AT_ONCE } else { QueryResult::Refused(refusal) };
             self.synced.remove(watch);
@@ -295,8 +328,9 @@ impl Watches {
         }
     }
 
-    /// A snapshot was installed. The changes that it skipped aren't known here, so the watches that
-    /// need them must go to another learner, or wait for the backfill.
+    /// Ends the watches that need changes which an installed snapshot has skipped. Their clients
+    /// must use another learner. If this learner expects to fetch those changes from its peers (a
+    /// backfill), the clients may retry here instead.
     pub(crate) fn on_installed<S: Storage>(
         &mut self,
         admission: &mut Admission,
@@ -310,6 +344,9 @@ impl Watches {
             QueryResult::Elsewhere { oldest }
         };
         self.end_synced(|_, cursor| cursor.revision < oldest, &result, state, effects);
+
+        // Watches that are ahead must be sent again, because their cursors may stem from before the
+        // restore.
         if state.machine.is_restored() {
             self.end_synced(
                 |_, cursor| cursor.revision > oldest,
@@ -318,10 +355,12 @@ impl Watches {
                 effects,
             );
         }
+
         self.end_denied(admission, state, effects);
     }
 
-    /// Answers with `result` the synced watches whose keys and cursor match.
+    /// Ends the synced watches for whose keys and cursor `matches` is true, and sends them
+    /// `result`.
     fn end_synced<S: Storage>(
         &mut self,
         matches: impl Fn(&KeyRange, WatchCursor) -> bool,

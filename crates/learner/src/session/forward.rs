@@ -1,10 +1,12 @@
 //! Sends proposals from this learner to the leader. These are the commands of clients that can't
-//! reach the leader, and the learner's own expiry commands. If this learner can't reach the leader
-//! either, it forwards clients' commands through a peer, its relay.
+//! reach the leader, and the learner's own commands to expire sessions and leases. If this learner
+//! can't reach the leader either, it forwards clients' commands through a peer that can, its
+//! *relay*.
 //!
-//! Each proposal gets a new tag, which routes a proposer's refusal back to the client. Proposers
-//! reply only to refuse, so a tag can't be removed when its commands are chosen. Instead, the
-//! oldest tags are evicted. A client that misses a refusal sends its commands again.
+//! Each proposal gets a new *tag*, a number that the proposer repeats if it refuses the proposal.
+//! The learner remembers each tag's client, so that it can pass the refusal on. Proposers don't
+//! confirm a successful proposal, so most tags are never used. The oldest tags are therefore
+//! evicted. That is harmless, because a client that misses a refusal sends its commands again.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,7 @@ use tracing::debug;
 use crate::state::State;
 use crate::timer::Out;
 
-/// Maximum number of tags that are remembered (I14).
+/// Maximum number of tags that are remembered.
 const MAX_TAGS: Cap<usize> = Cap::size(1 << 16, 2..=32);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -30,7 +32,8 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    /// Tags start at a number that depends on the incarnation.
+    /// The first tag depends on the incarnation, so that a late refusal from before a restart
+    /// doesn't match a new tag.
     pub(crate) fn new(incarnation: u64) -> Forwarder {
         // Start in the lower half of the range, so that tags never wrap around and the lowest tag
         // is the oldest.
@@ -76,8 +79,8 @@ impl Forwarder {
         }
     }
 
-    /// Passes a refusal on to the client or peer that sent the commands. This learner's own
-    /// commands are proposed again at the next expiry tick.
+    /// Passes a refusal on to the client or peer that sent the commands. A refusal of this
+    /// learner's own expiry commands is ignored, because the next expiry tick proposes them again.
     pub(crate) fn on_refused(&mut self, from: NodeId, tag: u64, reason: ProposeRefusal, effects: &mut Out) {
         match self.take_origin(tag) {
             Some((origin, tag)) => send_refusal(origin, tag, reason, effects),

@@ -1,10 +1,12 @@
 //! Receipts give a gateway extra facts about an applied write, such as the revision for the header
 //! of the etcd response.
 //!
-//! They can't be added to replies, whose format is frozen and which are cached in the replicated
-//! state. So a receipt is sent before the reply, as a control message. Every learner keeps a
-//! receipt for as long as the reply is cached. A gateway that fails over therefore gets both, and a
-//! session has no more receipts than fit its window (I14).
+//! These facts can't be added to the write's reply, whose format must not change and which is
+//! cached in the replicated state. So the receipt is a separate message, sent before the reply.
+//!
+//! Every learner keeps a receipt for as long as the state machine caches the reply. So a gateway
+//! that fails over to another learner still gets both. This also bounds the memory of receipts,
+//! because a session has only a limited number of cached replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 

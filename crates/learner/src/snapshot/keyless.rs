@@ -1,9 +1,12 @@
-//! Sends archivers the replicated state without its keys. Together with the archived changes up to
-//! its slot, this makes up the whole state. A recovery can then apply the acceptors' later votes
-//! exactly as the learners did (I25).
+//! Sends an archiver the *keyless state*: the replicated state without the keys, such as its
+//! sessions, leases and users.
 //!
-//! The keyless state is small, so it is encoded and sent in one step, and the learner keeps no
-//! state for the archiver.
+//! An archiver is a client that copies all changes to an archive, from which the keys can be
+//! rebuilt. With the keyless state, the archive has the whole state at one slot. A disaster
+//! recovery needs that to apply the acceptors' later votes exactly as the learners did.
+//!
+//! The keyless state is small, so it is encoded and sent in one step. The learner remembers nothing
+//! about the request.
 
 use bytes::Bytes;
 use synod_protocol::{ClientId, Control};
@@ -23,7 +26,7 @@ pub(crate) fn send_keyless_state<S: Storage>(
     state: &State<S>,
     effects: &mut Out,
 ) {
-    // The state contains the password hashes, which no user may read (A7).
+    // The state contains the password hashes, so a client that acts for a user never gets it.
     let may_send = may_serve(state) && !state.is_loading() && !admission.is_restricted(to);
     let chunks = if may_send { encode(state) } else { None }.unwrap_or(vec![Bytes::new()]);
     let count = chunks.len();

@@ -1,11 +1,16 @@
-//! Log pins make the acceptors keep the log after a snapshot, for peers that have fetched that
-//! snapshot from this learner and are still catching up.
+//! Log pins make the acceptors keep the log for peers that have fetched a whole snapshot from this
+//! learner, and are still catching up with the slots after it.
 //!
-//! Log truncation stops at the pin, as it does during the transfer (S11). Otherwise a slow peer
-//! would have to start over after each checkpoint. The hash chains that a peer sends show its
-//! progress. A peer's pin is released when the slots that this learner keeps in memory (its tail)
-//! cover all that the peer lacks, when the peer disconnects, or when the pinned log has outgrown
-//! its limit. The peer may fetch the pinned log from any source.
+//! Log truncation stops at a peer's pin, as it does while the snapshot is being sent. Otherwise
+//! each checkpoint could remove slots that a slow peer still needs, and the peer would need another
+//! snapshot. The peer may fetch the pinned slots from any source. This learner follows its progress
+//! through the state hashes that it sends periodically.
+//!
+//! A pin is released in three cases:
+//!
+//! - This learner's *tail*, the latest slots that it keeps in memory, has all that the peer lacks.
+//! - The peer disconnects.
+//! - The pinned log has outgrown its limit.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +21,7 @@ use tracing::{debug, warn};
 pub(super) struct LogPins {
     /// The last slot that each peer with a pin has applied.
     peers: BTreeMap<LearnerId, Slot>,
-    /// Bytes of values applied since the snapshot of the oldest pin.
+    /// Bytes of values that were applied after the snapshot for which the oldest pin was made.
     since_bytes: u64,
     /// Maximum bytes of log that may be pinned.
     max_bytes: u64,
@@ -37,8 +42,8 @@ impl LogPins {
         self.peers.values().copied().min()
     }
 
-    /// Records that `peer` has applied `slot`, and releases its pin if this learner's tail, which
-    /// begins at `tail`, has all later slots.
+    /// Records that `peer` has applied `slot`. Releases its pin if this learner's tail has all
+    /// later slots. The tail begins at the slot `tail`.
     pub(super) fn on_progress(&mut self, peer: LearnerId, slot: Slot, tail: Slot) {
         let Some(applied) = self.peers.get_mut(&peer) else { return };
         *applied = slot.max(*applied);

@@ -2,20 +2,24 @@
 //! it. The limit protects the latency of the cluster's clients.
 //!
 //! The learner pauses after each chunk, so that a snapshot arrives at no more than
-//! `join_bytes_per_s`. The log arrives at half that rate, because it must also be applied. But the
-//! learner never pauses while it has fetched less than the log's growth times [`SNAPSHOT_RATIO`] or
-//! [`LOG_RATIO`], so a join always ends.
+//! `join_bytes_per_s`. The log arrives at half that rate, because it must also be applied.
+//!
+//! A join must end even if the log grows faster than that. So the learner pauses only while it is
+//! far enough ahead: it must have fetched at least [`SNAPSHOT_RATIO`] or [`LOG_RATIO`] times as
+//! many bytes as the log has grown.
 //!
 //! For example, while a snapshot of 300 MB arrives, the log grows by at most 200 MB, which the
 //! learner then lacks. From then on, the learner fetches at least 4 bytes for every 3 bytes of
 //! growth. So it has caught up when the log has grown by another 600 MB. The total growth is 800
-//! MB, or 8/3 of the snapshot, which is less than the [sender](super::sender) pins.
+//! MB, or 8/3 of the snapshot. The [sender](super::sender) makes the acceptors keep up to three
+//! times the snapshot's size, so none of those slots is truncated.
 //!
 //! Unless the operator has set `join_bytes_per_s`, pauses must also be *earned*: each newly chosen
-//! slot allows a little more pause. So a quiet cluster regains its redundancy at full speed.
+//! slot allows a little more pause. So a learner joins a quiet cluster at full speed.
 //!
-//! No clock is needed, because a pause is a timer's delay. The log's growth is known from the
-//! leader, which either streams new values or reports how many bytes it withholds.
+//! The learner knows the log's growth from the leader's messages. Normally they contain the new
+//! values. A learner that is far behind asks the leader to *withhold* the values, and the leader
+//! then reports only their size.
 
 use synod_protocol::message::Chosen;
 use synod_protocol::role::Delay;
@@ -28,8 +32,8 @@ use crate::timer::{Out, Timer};
 const SNAPSHOT_RATIO: (u64, u64) = (3, 2);
 /// Fetch at least 4 bytes of the log while it grows by 3.
 const LOG_RATIO: (u64, u64) = (4, 3);
-/// The pause that each new slot earns, and the most that can be saved up, in milliseconds. At 500
-/// slots per second, the full rate limit applies.
+/// `PAUSE_MS_PER_SLOT` is the pause that each new slot earns. So at 500 slots per second, the full
+/// rate limit applies. At most `MAX_EARNED_MS` can be saved up.
 const PAUSE_MS_PER_SLOT: u64 = 2;
 const MAX_EARNED_MS: u64 = 500;
 
@@ -159,7 +163,7 @@ impl Phase {
         }
     }
 
-    /// Counts as growth `bytes` more that the leader has withheld, from slots up to `prefix`.
+    /// Counts another `bytes` of withheld values as growth. They belong to slots up to `prefix`.
     fn on_withheld(&mut self, bytes: u64, prefix: Slot) {
         if bytes > 0 {
             self.growth_bytes += bytes;
@@ -174,7 +178,8 @@ impl Phase {
         let (numerator, denominator) = self.min_ratio;
         let is_ahead =
             self.fetched_bytes.saturating_mul(denominator) >= self.growth_bytes.saturating_mul(numerator);
-        // A longer pause would make the sender drop its snapshot.
+        // Cap the pause, because the sender drops its snapshot if it gets no request for
+        // `snapshot_keep_ms`.
         let max_ms = tuning.snapshot_keep_ms / 4;
         let pause_ms =
             (bytes.saturating_mul(1_000) / tuning.join_bytes_per_s).saturating_mul(self.pause_factor);
@@ -183,8 +188,7 @@ impl Phase {
     }
 }
 
-/// Tracks the bytes of the log that a leader has withheld since this learner asked it to stream no
-/// values.
+/// Tracks the total size of the values that the leader has withheld from this learner.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Withheld {
     /// The leader, and the total that it last reported. `None` if it streams all values.

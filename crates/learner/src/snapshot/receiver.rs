@@ -1,26 +1,29 @@
-//! The snapshot receiver: fetches a peer's complete state (I10) when no acceptor or peer keeps this
+//! The snapshot receiver: fetches a peer's complete state when no acceptor or peer keeps this
 //! learner's next slot any more.
 //!
-//! Acceptors discard slots that enough learners have synced (S11). So a learner that was down for a
-//! long time, or has lost its disk, may be unable to fetch its next slot. It then requests a
-//! snapshot from a peer, chunk by chunk, and builds the new state next to its own. The new state
-//! replaces the old one only when the last chunk has arrived and the digest and totals are correct.
-//! The replacement is atomic, includes the reply cache and the hash chain (S7, S9), and never
-//! overwrites a newer state. Nothing is durable before the next checkpoint, so a crash until then
-//! changes nothing.
+//! Acceptors discard slots that enough learners have synced. So a learner that was down for a long
+//! time, or has lost its disk, may be unable to fetch its next slot. It then *downloads* a snapshot
+//! from a peer, chunk by chunk, and builds the new state next to its own. The same download serves
+//! a *repair*, which replaces a corrupt store, and a *join*, which is a new learner's rate-limited
+//! start.
+//!
+//! The new state replaces the old one only when the last chunk has arrived and the whole snapshot
+//! has been verified. The replacement is atomic, and never overwrites a newer state (safety rule
+//! S7). It includes the cached replies, so retried commands are still deduplicated (S9). Nothing is
+//! durable before the next checkpoint, so after an earlier crash the learner has its old state.
 //!
 //! If a peer doesn't reply, the next peer with a snapshot of the same slot is asked. If there is no
 //! such peer, the download starts over. If no learner can help, an error with advice is logged
 //! once.
 //!
-//! While chunks arrive slowly, as a [transfer](synod_protocol::transport#transfers), they don't
-//! time out, and two are in flight. On a faster link, each chunk that needs no pause adds a request
-//! to the window, as in TCP's slow start. So the sender, the link and the receiver work in
-//! parallel.
+//! Requests are pipelined, so that the sender, the link and the receiver work in parallel. As in
+//! TCP's slow start, each chunk that arrives adds one request to the window, unless the rate limit
+//! pauses. On a slow link, a chunk becomes a [transfer](synod_protocol::transport#transfers): a
+//! large message that is still arriving. Chunks then don't time out, and only two are in flight.
 //!
-//! The disk engine writes the new state as it arrives. If the disk is full, the receiver sends no
-//! requests until there is space (I14). A peer that gets no request for a while drops its snapshot,
-//! and stops pinning the log for it (S11).
+//! The disk engine writes the new state to disk as it arrives. If the disk is full, the receiver
+//! sends no requests until there is space, so that chunks don't pile up in memory. If that takes
+//! long, the peer drops its snapshot, and lets the acceptors truncate the log after it.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +43,7 @@ use crate::disk_full::DiskFullBackoff;
 use crate::state::State;
 use crate::timer::{Out, Timer};
 
-/// The timeout of a request doubles at most this often.
+/// The timeout of a request doubles at most this many times.
 const MAX_DOUBLINGS: u32 = 3;
 /// The maximum number of chunks in flight, on a normal link and on a low-bandwidth link.
 const WINDOW: u64 = 4;
@@ -53,18 +56,19 @@ pub(crate) struct SnapshotReceiver<S> {
     /// An empty storage, in which to build the peer's state.
     storage: Option<S>,
     download: Option<Download<S>>,
-    /// The rate limit of a join, during the transfer and after it.
+    /// The rate limit of a join. It covers both the snapshot and the log after it.
     rate_limit: JoinRateLimit,
     /// How many snapshots were installed.
     installed: u64,
-    /// Whether an abandoned repair has left a partial store. The host removes that store when it
-    /// supplies the next storage.
+    /// Whether an abandoned repair has left a partial store on disk. The daemon removes that store
+    /// when it supplies the next empty storage.
     has_leftover: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Download<S> {
-    /// The oldest slot that a useful snapshot may have. The log is available only after this slot.
+    /// The lowest slot of a useful snapshot. An older snapshot wouldn't help, because the slots
+    /// that follow it were truncated.
     min_slot: Slot,
     /// The peer from which chunks are requested.
     source: Option<LearnerId>,
@@ -79,13 +83,13 @@ struct Download<S> {
     bytes: u64,
     /// Whether any chunk has been requested.
     was_requested: bool,
-    /// Whether requests run ahead of `cursor`. Each request then asks for the chunk after the last
-    /// one that the peer has sent.
+    /// Whether requests are sent before their cursors are known. Each such request asks for the
+    /// chunk after the last one that the peer has sent.
     is_pipelined: bool,
     /// The number of chunks that were requested from `source`, and haven't arrived.
     in_flight: u64,
-    /// Whether a timeout has ended a pipeline and wasted its chunks. If so, the window never grows
-    /// again in this download.
+    /// Whether a timeout has occurred while requests were pipelined, which wastes the chunks in
+    /// flight. If so, the window never grows again in this download.
     has_lost_window: bool,
     /// Whether a chunk has arrived since the timer was set.
     has_progressed: bool,
@@ -95,7 +99,7 @@ struct Download<S> {
     idle_ms: u64,
     /// Requests in a row that timed out.
     timeouts: u32,
-    /// The retries while the disk is full.
+    /// The backoff of the retries while the disk is full.
     backoff: DiskFullBackoff,
 }
 
@@ -122,7 +126,8 @@ impl<S> Download<S> {
         }
     }
 
-    /// The slot of the oldest snapshot that may replace a state at `applied`.
+    /// The lowest slot of a snapshot that may replace a state at the slot `applied`. Only a repair
+    /// accepts a snapshot of that same slot.
     fn oldest_useful(&self, applied: Slot) -> Slot {
         self.min_slot.max(if self.repair_source.is_some() { applied } else { applied.next() })
     }
@@ -150,7 +155,8 @@ impl<S> Download<S> {
         let widest = if state.has_transfer(from) { NARROW_WINDOW } else { WINDOW };
         // The sender would drop chunks that don't fit its send queue.
         let window = (peer_queue_bytes / chunk_bytes.max(1)).clamp(1, widest);
-        // Before cluster version 3, the peer may run a release that needs a cursor.
+        // Pipeline only from cluster version 3 on. Before that, the peer may run a release that
+        // needs a cursor in every request.
         self.is_pipelined = state.version >= Some(ClusterVersion::V3);
         if self.is_pipelined && self.in_flight < window {
             self.in_flight += 1;
@@ -170,8 +176,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
     }
 
-    /// Whether a peer is selected as the source of a snapshot. If so, missing slots needn't be
-    /// fetched.
+    /// Whether a peer has been selected to send a snapshot. If so, the missing slots needn't be
+    /// fetched from the log.
     pub(crate) fn is_fetching(&self) -> bool {
         self.download.as_ref().is_some_and(|download| download.source.is_some())
     }
@@ -246,7 +252,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
     }
 
-    /// Whether a transfer waits for space on disk.
+    /// Whether the download is waiting for free space on disk.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.download.as_ref().is_some_and(|download| download.backoff.is_full())
     }
@@ -270,8 +276,9 @@ impl<S: Storage> SnapshotReceiver<S> {
         Some(SnapshotProgress { from: *source, slot, bytes: *bytes })
     }
 
-    /// Whether the host must supply an empty storage, to build a peer's snapshot in or to remove
-    /// the leftover of a repair.
+    /// Whether the daemon or the simulator must supply an empty storage. It is needed to load a
+    /// peer's snapshot. It is also requested after an abandoned repair, because supplying it
+    /// removes the partial store.
     pub(crate) fn needs_storage(&self) -> bool {
         self.download.as_ref().map_or(self.has_leftover, |download| download.building.is_none())
             && self.storage.is_none()
@@ -307,8 +314,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.set_timer(state, effects);
     }
 
-    /// Whether a repair is fetching a snapshot. No slot is applied meanwhile, because the snapshot
-    /// must not replace a newer state (S7).
+    /// Whether a repair is downloading a snapshot. No slot is applied meanwhile, because the state
+    /// could otherwise become newer than the snapshot, which then couldn't be installed (S7).
     #[inline]
     pub(crate) fn is_repairing(&self) -> bool {
         self.download.as_ref().is_some_and(|download| download.repair_source.is_some())
@@ -327,8 +334,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
     }
 
-    /// Called when the slots up to `applied` were learned from the log. Cancels the download,
-    /// unless its snapshot is newer.
+    /// Called when the slots up to `applied` have been applied from the log. Cancels the download,
+    /// unless it has begun to receive a snapshot of a later slot.
     pub(crate) fn on_progress(&mut self, applied: Slot) {
         let Some(download) = &self.download else { return };
         let is_needed = download.building.as_ref().is_some_and(|(slot, _)| applied < *slot);
@@ -353,7 +360,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         let was_requested = download.was_requested;
         let is_awaited =
             was_requested && download.source.is_some_and(|peer| !download.refused.contains(&peer));
-        // Check all peers, because the chunk may arrive from a peer that was asked earlier.
+        // Don't time out while a large message from any peer is arriving. It may be the chunk, sent
+        // by a peer that was asked earlier.
         let is_arriving = is_awaited
             && state
                 .connected_learners()
@@ -365,7 +373,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             if was_requested {
                 self.rotate_source(state);
             }
-            // If all peers have refused, wait for the timer.
+            // If all peers have refused, send no request until the timer fires again.
             if !was_requested || self.is_fetching() {
                 self.request_chunk(state, effects);
             }
@@ -393,9 +401,9 @@ impl<S: Storage> SnapshotReceiver<S> {
             let Some((slot, _)) = download.building else {
                 log_stuck(state, download);
                 download.start_over();
-                // Until the timer fires, let catch-up request the log again, because an acceptor
-                // that was unreachable may have it. Otherwise two peers that lack the same slots
-                // would wait for each other forever.
+                // Select no source until the timer fires, so that the learner tries to fetch the
+                // log again. An acceptor that was unreachable may have the missing slots. Otherwise
+                // two learners that lack the same slots would ask each other forever.
                 download.source = None;
                 return;
             };
@@ -449,12 +457,13 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
         download.refused.insert(from);
 
-        // If this was the last peer, wait for the timer. Otherwise peers that can't help would be
-        // asked in an endless loop.
+        // Ask the next peer immediately, unless all have refused. In that case wait for the timer,
+        // or peers that can't help would be asked in a tight loop.
         let all = state.peers().filter(|peer| state.is_connected(*peer)).count();
         if download.source == Some(from) && download.refused.len() < all && download.repair_source.is_none() {
             self.rotate_source(state);
-            // If a late reply from the next peer is already arriving, don't repeat the request.
+            // If a large message from that peer is already arriving, it may be a late reply to the
+            // same request, so don't repeat the request.
             let source = self.download.as_ref().and_then(|download| download.source);
             if !source.is_some_and(|peer| state.has_transfer(peer)) {
                 self.request_chunk(state, effects);
@@ -545,7 +554,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         None
     }
 
-    /// Suspends the requests while the new state's storage is full, until it can write to disk.
+    /// Stops requesting chunks, and sets a timer to retry. Called when the new state's storage
+    /// can't take more data, because the disk is full.
     fn back_off(&mut self, effects: &mut Out) {
         let Some(Download { backoff, .. }) = &mut self.download else { return };
         if backoff.on_full() {
@@ -576,7 +586,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             download.start_over();
             download.source = None;
             download.refused.insert(from);
-            // A repair has no other peer to try.
+            // A repair has no other peer to try, so let it time out at the next check.
             if download.repair_source.is_some() {
                 download.idle_ms = MAX_REPAIR_IDLE_MS;
             }
@@ -596,8 +606,8 @@ fn timeout_ms(timeouts: u32, tuning: &Tuning) -> u64 {
     (tuning.times.resend_ms << timeouts).min(tuning.snapshot_keep_ms / 4).max(tuning.times.resend_ms)
 }
 
-/// Logs that no connected learner can help, once per download, and only after the peers have had
-/// time to connect.
+/// Logs that no connected learner can supply a snapshot. This is logged once per download, and only
+/// after the peers have had time to connect.
 fn log_stuck<S: Storage>(state: &State<S>, download: &mut Download<S>) {
     let tuning = &state.config.tuning;
     let has_tried = download.idle_ms >= tuning.reconnect_max_ms.saturating_add(tuning.hello_timeout_ms);

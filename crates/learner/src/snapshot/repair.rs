@@ -1,9 +1,11 @@
-//! Replaces a store that has a corrupt table by a peer's snapshot, while the learner runs.
+//! Repairs a corrupt table of the disk engine while the learner runs, by replacing the whole store
+//! with a peer's snapshot.
 //!
-//! A transfer fails if the peer has a corrupt table too, so the peers are asked to scrub first.
-//! This learner keeps serving until one reports intact files. It then fetches that peer's snapshot
-//! into a second store. The corrupt store stays in place until the new one is durable (I16), so a
-//! failed attempt loses nothing.
+//! The download would fail if the peer had a corrupt table too. So the learner first asks its peers
+//! to *scrub*, that is, to read their files and verify the checksums. It keeps serving until a peer
+//! reports intact files, and then loads that peer's snapshot into a second store. The corrupt store
+//! stays in place until the new one is durable, so a failed attempt loses nothing (I16: a recovery
+//! can be interrupted and repeated).
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,8 @@ use crate::timer::Out;
 
 /// The time between two requests for a peer's scrub report.
 const POLL_MS: u64 = 500;
-/// The time after which a peer is tried again, if its scrub was incomplete or its transfer failed.
+/// The time after which a peer is tried again, if its scrub was incomplete or the download of its
+/// snapshot failed.
 const RETRY_MS: u64 = 60_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -31,12 +34,13 @@ pub(crate) struct StoreRepair {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Peer {
-    /// This learner's applied slot when it asked the peer to scrub.
+    /// This learner's applied slot when it asked the peer to scrub. The peer must have reached this
+    /// slot before its snapshot is requested.
     asked_at: Option<Slot>,
     /// The last slot that the peer has reported as applied.
     applied: Slot,
     is_intact: bool,
-    /// The time until the next request.
+    /// The time until the next request for this peer's scrub report.
     wait_ms: u64,
 }
 
@@ -52,7 +56,7 @@ impl StoreRepair {
         self.has_space = has_space;
     }
 
-    /// Takes the next step, at each subscription tick.
+    /// Takes the next step of the repair. Called every `subscribe_ms`.
     pub(crate) fn on_tick<S: Storage>(
         &mut self,
         is_needed: bool,
@@ -61,7 +65,8 @@ impl StoreRepair {
         effects: &mut Out,
     ) {
         receiver.abandon_stuck_repair(state);
-        // If learners differ, the operator decides whose state is kept (S7).
+        // Don't repair while divergence is suspected. The operator must first decide which
+        // learner's state is correct.
         if !is_needed || state.suspects_divergence {
             return self.peers.clear();
         }
@@ -89,7 +94,8 @@ impl StoreRepair {
         }
     }
 
-    /// A peer has reported on its files. A release that can't scrub has no report, and is trusted.
+    /// Handles a peer's scrub report. `None` means that the peer runs a release that can't scrub.
+    /// Its files are then assumed to be intact.
     pub(crate) fn on_report(&mut self, from: LearnerId, report: Option<ScrubReport>) {
         let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.asked_at.is_some()) else { return };
         match report {
@@ -107,7 +113,8 @@ impl StoreRepair {
         self.peers.entry(from).and_modify(|peer| peer.applied = applied);
     }
 
-    /// The connection to a peer has begun or ended, so the peer may have restarted.
+    /// Forgets what is known about a peer whose connection has opened or closed, because the peer
+    /// may have restarted.
     pub(crate) fn on_link(&mut self, peer: LearnerId) {
         self.peers.remove(&peer);
     }

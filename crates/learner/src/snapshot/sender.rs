@@ -1,19 +1,25 @@
-//! The snapshot sender: serves snapshots to peers, and to clients that make a backup, chunk by
-//! chunk (I10).
+//! The snapshot sender: serves snapshots of the state chunk by chunk, to other learners (peers) and
+//! to clients that make a backup.
 //!
-//! Each transfer keeps its snapshot, and transfers of one slot share it. A snapshot costs next to
-//! nothing to take, and the learner goes on applying. If a peer fetches it, acceptors keep the log
-//! above it, which the peer needs next (S11; without this, a transfer may never end: Consul's issue
-//! 9609). Clients don't need that log. Peers that have the whole snapshot keep a pin while they
-//! fetch the log ([`LogPins`]).
+//! A snapshot is kept in memory while it is being fetched. Taking one costs almost nothing, and the
+//! learner keeps applying slots. All transfers of the same slot share one snapshot.
 //!
-//! A snapshot is dropped when nobody has asked for a while. A client that stays connected may pause
-//! for much longer, since it may write to a pipe. What a snapshot keeps alive grows with the log,
-//! so it is also dropped when the log has outgrown its limit: `pin_bytes`, plus three times the
-//! bytes sent so far (I14). So only a transfer that is slower than the log must start over.
+//! While a peer fetches a snapshot, the log after it is *pinned*: acceptors don't truncate it.
+//! Otherwise the peer could be left behind again by the end of each transfer, and never catch up
+//! (as in Consul's issue 9609). The pin lasts until the peer has fetched that log too
+//! ([`LogPins`]). Clients don't need the log, so they pin nothing.
+//!
+//! A snapshot is dropped in two cases:
+//!
+//! - No chunk was requested for a while. A client that stays connected may pause for much longer
+//!   than a peer, because it may be writing the backup to a slow pipe.
+//! - The log since the snapshot exceeds `pin_bytes` plus three times the bytes sent so far. This
+//!   bounds the pinned log and the old values that the snapshot keeps alive. Only a transfer that
+//!   is slower than the log's growth has to start over.
 //!
 //! A record that can't be read fails the transfer, but doesn't stop the learner. So a client may
-//! try a backup even if a table is corrupt: the corrupt part may not hold a record.
+//! try a backup even if a table of the disk engine is corrupt. The backup succeeds if it doesn't
+//! need the corrupt part.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,24 +38,26 @@ use crate::query::report_loading;
 use crate::state::{Corruption, State};
 use crate::timer::{Out, Timer};
 
-/// Bytes of log that may be pinned for each byte sent. A joining learner never needs more
-/// ([`super::rate_limit`]).
+/// Bytes of log that may be pinned for each byte of the snapshot that was sent. That is enough for
+/// a new learner, despite its rate limit ([`super::rate_limit`]).
 const PINNED_PER_SENT_BYTE: u64 = 3;
 /// Maximum number of snapshots that are kept at once.
 const MAX_SNAPSHOTS: usize = 8;
-/// Milliseconds for which a connected client may pause.
+/// Milliseconds for which a connected client may pause between two requests, without losing its
+/// snapshot.
 const MAX_PAUSE_MS: u64 = 3_600_000;
-/// Milliseconds of a pause after which a snapshot gives way if there are too many.
+/// If `MAX_SNAPSHOTS` are kept, a client's request may evict a snapshot whose transfer has paused
+/// for this many milliseconds.
 const EVICTION_PAUSE_MS: u64 = 60_000;
 
-/// The snapshots that others fetch, and the log that they pin.
+/// The snapshots that peers and clients are fetching, and the log that is pinned for peers.
 #[derive(Clone)]
 pub(crate) struct SnapshotSender<S: Storage> {
     /// Oldest first.
     served: Vec<ServedSnapshot<S>>,
-    /// Peers that have the whole snapshot, and fetch the log after it.
+    /// The pins of the peers that have the whole snapshot, and are fetching the log after it.
     pins: LogPins,
-    /// Whether a record couldn't be read, and the daemon hasn't been told yet.
+    /// Whether a record couldn't be read since the daemon last called `take_failed_read`.
     has_failed_read: bool,
 }
 
@@ -59,27 +67,31 @@ struct ServedSnapshot<S: Storage> {
     usage: Usage,
 }
 
-/// Who fetches a snapshot, and how far they have come.
+/// The clients and peers that are fetching one snapshot, and their progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Usage {
-    /// The connected clients that lack a part of it, each with the cursor of its next chunk.
+    /// The connected clients that haven't fetched the whole snapshot yet, each with the cursor of
+    /// its next chunk.
     clients: BTreeMap<ClientId, Bytes>,
-    /// The same for peers.
+    /// The peers that haven't fetched the whole snapshot yet, each with the cursor of its next
+    /// chunk.
     peers: BTreeMap<LearnerId, Bytes>,
-    /// Milliseconds of the ticks since the last request.
+    /// Milliseconds since the last request, counted in whole ticks.
     idle_ms: u64,
-    /// Ticks for which the log stays pinned unless a peer asks again.
+    /// The number of ticks for which the log stays pinned. Each request of a peer renews it.
     pinned_ticks: u8,
-    /// Bytes of values applied since it was taken.
+    /// Bytes of values that were applied since the snapshot was taken.
     since_bytes: u64,
-    /// The furthest cursor up to which it was sent, and the bytes before that cursor.
+    /// `furthest` is the furthest cursor that any transfer has reached. `sent_bytes` is the size of
+    /// the snapshot up to that cursor.
     furthest: Cursor,
     sent_bytes: u64,
 }
 
 impl Usage {
-    /// A chunk was sent that ends before `next`. A chunk that is sent again doesn't count:
-    /// otherwise repeated requests would pin the log for ever.
+    /// Records that a chunk of `bytes` was sent, which ends at the cursor `next`. A chunk that is
+    /// sent again isn't counted. Otherwise repeated requests would raise `max_log_bytes` without
+    /// bound, and pin the log forever.
     fn on_sent(&mut self, next: &Cursor, bytes: u64) {
         if *next > self.furthest {
             self.furthest = next.clone();
@@ -96,14 +108,16 @@ impl Usage {
         self.pinned_ticks > 0
     }
 
-    /// Milliseconds since a transfer has last made progress. `u64::MAX` if none is under way.
+    /// Milliseconds since a transfer of this snapshot last made progress. `u64::MAX` if none is in
+    /// progress.
     fn pause_ms(&self) -> u64 {
         if self.is_pinned() || !self.clients.is_empty() { self.idle_ms } else { u64::MAX }
     }
 }
 
 impl<S: Storage> SnapshotSender<S> {
-    /// The values that are compared and hashed. Slot and hash chain stand for a snapshot.
+    /// The fields that `Eq` and `Hash` use. A snapshot is represented by its slot and its state
+    /// hash.
     fn identity(&self) -> (Vec<(Slot, u64, &Usage)>, &LogPins) {
         let served =
             self.served.iter().map(|it| (it.snapshot.applied(), it.snapshot.state_hash(), &it.usage));
@@ -115,8 +129,9 @@ impl<S: Storage> SnapshotSender<S> {
         self.served.last().map(|served| served.snapshot.applied())
     }
 
-    /// The leader's clock at `slot`, if the state or a served snapshot is of that slot, or its
-    /// `value` is at hand.
+    /// The time at which `slot` was proposed, by the leader's clock, in microseconds. It is known
+    /// if the current state or a served snapshot is at that slot, or if `value` has the slot's
+    /// value.
     pub(crate) fn time_of(&self, slot: Slot, value: Option<&Value>, state: &State<S>) -> Option<u64> {
         let current = state.machine.time_us().filter(|_| state.machine.applied() == slot);
         let served = || self.served[self.index_of(slot)?].snapshot.time_us();
@@ -127,13 +142,14 @@ impl<S: Storage> SnapshotSender<S> {
         self.served.iter().position(|served| served.snapshot.applied() == slot)
     }
 
-    /// This learner has installed a peer's snapshot, so its former state is served no more.
+    /// Drops all snapshots and pins, because this learner has replaced its own state with a peer's.
     pub(crate) fn on_installed(&mut self) {
         self.served.clear();
         self.pins.clear();
     }
 
-    /// `peer` has applied `slot`. This learner's tail begins at `tail`.
+    /// Records that `peer` has applied `slot`. `tail` is the first slot that this learner still
+    /// keeps in memory for its peers.
     pub(crate) fn on_peer_progress(&mut self, peer: LearnerId, slot: Slot, tail: Slot) {
         self.pins.on_progress(peer, slot, tail);
     }
@@ -147,15 +163,17 @@ impl<S: Storage> SnapshotSender<S> {
         self.served.iter_mut().for_each(|served| drop(served.usage.peers.remove(&peer)));
     }
 
-    /// A transfer to `peer` has made progress. A chunk may take longer than a snapshot is kept, so
-    /// that counts as a request.
+    /// Called while a large message to `peer` is still being delivered. That counts as a request
+    /// for the peer's snapshot, because on a slow link one chunk may take longer than an unused
+    /// snapshot is kept.
     pub(crate) fn on_transfer(&mut self, peer: LearnerId) {
         for served in self.served.iter_mut().filter(|served| served.usage.peers.contains_key(&peer)) {
             (served.usage.idle_ms, served.usage.pinned_ticks) = (0, 2);
         }
     }
 
-    /// The client's snapshot stays for another tick, in which the client may connect again.
+    /// Forgets a client's position. Its snapshot is kept for another tick, so that the client can
+    /// reconnect and continue.
     pub(crate) fn on_client_disconnect(&mut self, client: ClientId) {
         for ServedSnapshot { usage, .. } in &mut self.served {
             if usage.clients.remove(&client).is_some() {
@@ -164,7 +182,7 @@ impl<S: Storage> SnapshotSender<S> {
         }
     }
 
-    /// A slot was applied.
+    /// Counts an applied slot, and drops the snapshots and pins whose log has outgrown its limit.
     #[inline]
     pub(crate) fn on_applied(&mut self, value_bytes: u64, pin_bytes: u64) {
         self.pins.on_applied(value_bytes);
@@ -189,7 +207,7 @@ impl<S: Storage> SnapshotSender<S> {
         });
     }
 
-    /// Sends the requested chunk. A request may take a new snapshot.
+    /// Sends the requested chunk. Takes a new snapshot if the request needs one.
     pub(crate) fn on_snapshot_fetch(
         &mut self,
         from: NodeId,
@@ -198,9 +216,12 @@ impl<S: Storage> SnapshotSender<S> {
         effects: &mut Out,
     ) -> Result<(), ProtocolViolation> {
         let none = NoSnapshot { slot: fetch.slot, applied: state.machine.applied() };
+
+        // A pipelined request has no cursor. It continues after the last chunk that was sent.
         if fetch.is_next_chunk() {
             let Some(cursor) = self.next_cursor(from, fetch.slot) else {
-                // A peer would start over, whereas its timeout repeats the request with a cursor.
+                // The position is unknown. Tell a client so, but not a peer, which would discard
+                // its progress. The peer times out instead, and repeats the request with a cursor.
                 if matches!(from, NodeId::Client(_)) {
                     send_no_snapshot(from, none, effects);
                 }
@@ -208,6 +229,7 @@ impl<S: Storage> SnapshotSender<S> {
             };
             fetch.cursor = cursor;
         }
+
         if let NodeId::Learner(peer) = from {
             self.forget_cursor(peer);
         }
@@ -215,8 +237,10 @@ impl<S: Storage> SnapshotSender<S> {
             if fetch.cursor.is_empty() { Ok(Cursor::start()) } else { wire::decode_opaque(&fetch.cursor) };
         let position = position
             .map_err(|error| ProtocolViolation::new(from, format!("the cursor of a snapshot: {error}")))?;
-        // Nobody gets a state that may be wrong (S7). A peer would repeat a failing transfer for
-        // ever, so it gets none from a corrupt store.
+
+        // A state that may have diverged is never sent (S7: learners whose states differ don't
+        // serve). A store with a corrupt table isn't sent to peers, because a peer would repeat the
+        // failing transfer forever.
         let is_corrupt = state.corruption == Some(Corruption::Table);
         let is_unfit = state.suspects_divergence || is_corrupt && matches!(from, NodeId::Learner(_));
         let index = if is_unfit { None } else { self.find_or_take(from, &fetch, state, effects) };
@@ -224,6 +248,7 @@ impl<S: Storage> SnapshotSender<S> {
             send_no_snapshot(from, none, effects);
             return Ok(());
         };
+
         let ServedSnapshot { snapshot, usage } = &mut self.served[index];
         let chunk = match snapshot.try_chunk(&position, state.config.tuning.chunk_bytes) {
             Ok(chunk) => chunk,
@@ -232,10 +257,12 @@ impl<S: Storage> SnapshotSender<S> {
                 return Ok(());
             }
         };
+
         let (slot, cursor, bytes) = (snapshot.applied(), fetch.cursor, chunk.bytes);
         chunk.next.iter().for_each(|next| usage.on_sent(next, bytes.len() as u64));
         let next = chunk.next.map(|next| wire::encode_opaque(&next));
         usage.idle_ms = 0;
+
         match (from, &next) {
             (NodeId::Client(client), Some(next)) => drop(usage.clients.insert(client, next.clone())),
             (NodeId::Client(client), None) => drop(usage.clients.remove(&client)),
@@ -253,6 +280,7 @@ impl<S: Storage> SnapshotSender<S> {
             }
             (NodeId::Acceptor(_) | NodeId::Proposer(_), _) => {}
         }
+
         let checksum = SnapshotChunk::checksum(slot, &cursor, &bytes, next.as_deref());
         send_chunk(from, SnapshotChunk { slot, cursor, bytes, next, checksum }, effects);
         Ok(())
@@ -288,7 +316,8 @@ impl<S: Storage> SnapshotSender<S> {
         }
     }
 
-    /// The index of the snapshot that answers `fetch`.
+    /// The index of the snapshot that answers `fetch`. Takes a new snapshot if necessary. Returns
+    /// `None` if the request can't be served.
     fn find_or_take(
         &mut self,
         from: NodeId,
@@ -303,29 +332,39 @@ impl<S: Storage> SnapshotSender<S> {
             report_loading(client, effects);
             return None;
         }
+
         if let Some(slot) = fetch.slot {
-            // In a quiet cluster, any learner can continue a backup.
+            // The request continues a transfer. If the cluster is idle, a backup that began at
+            // another learner can continue here, because this learner's state is at the same slot.
             let may_take = !is_peer && slot == applied && state.machine.storage().is_collected();
             return if may_take { self.take_snapshot(from, state, effects) } else { self.index_of(slot) };
         }
+
+        // The request begins a transfer, so a client has abandoned any earlier one.
         if let NodeId::Client(client) = from {
             self.on_client_disconnect(client);
         }
         if !fetch.cursor.is_empty() || applied < fetch.least.max(Slot::FIRST) {
             return None;
         }
-        // Peers share a snapshot, since the log above it is pinned. A backup gets the newest state.
+
+        // A peer joins a transfer that is already in progress, because the log after that snapshot
+        // is pinned anyway. A backup always gets the newest state.
         let is_shared =
             |it: &ServedSnapshot<S>| is_peer && it.usage.is_pinned() && it.snapshot.applied() >= fetch.least;
         self.served.iter().rposition(is_shared).or_else(|| self.take_snapshot(from, state, effects))
     }
 
-    /// The index of a snapshot of the applied slot. If too many transfers are under way, a client
-    /// has to wait, whereas a peer displaces the one that has paused longest.
+    /// The index of a snapshot of the applied slot, which is taken if necessary.
+    ///
+    /// If there are too many snapshots, the one whose transfer has paused longest is evicted. A
+    /// peer may always evict it. A client may do so only after `EVICTION_PAUSE_MS`, and otherwise
+    /// gets `None`.
     fn take_snapshot(&mut self, from: NodeId, state: &State<S>, effects: &mut Out) -> Option<usize> {
         if let Some(index) = self.index_of(state.machine.applied()) {
             return Some(index);
         }
+
         if self.served.len() >= MAX_SNAPSHOTS {
             let pauses = self.served.iter().map(|served| served.usage.pause_ms());
             let (pause_ms, index) = pauses.zip(0..).max()?;
@@ -337,12 +376,15 @@ impl<S: Storage> SnapshotSender<S> {
             }
             self.served.remove(index);
         }
+
         if self.served.is_empty() {
             effects.set_timer(Timer::Give, Delay::exactly(state.config.tuning.snapshot_keep_ms));
         }
         info!(slot = %state.machine.applied(), "keeps a snapshot to be fetched");
-        // A transfer may go on at another learner, which below version 3 may be of a release that
-        // doesn't name the cluster.
+
+        // Record the cluster's ID only at cluster versions at which every learner does: a short
+        // form from version 3 on, and the full ID from version 4 on. A transfer may continue at
+        // another learner, so all learners must produce the same snapshot.
         let (version, mut origin) = (state.machine.cluster_version(), SnapshotOrigin::default());
         origin.cluster = version.and(state.cluster).map(|id| id.0 as u32);
         origin.cluster_id = state.cluster.filter(|_| version >= Some(ClusterVersion::V4));
@@ -366,8 +408,8 @@ impl<S: Storage> SnapshotSender<S> {
         }
     }
 
-    /// The slot above which acceptors must keep the log, for a transfer or for the catch-up after
-    /// one.
+    /// The slot above which acceptors must keep the log, because a peer is fetching a snapshot or
+    /// catching up after one.
     pub(crate) fn pinned(&self) -> Option<Slot> {
         let served = self.served.iter().find(|served| served.usage.is_pinned());
         let served = served.map(|served| served.snapshot.applied());

@@ -1,7 +1,9 @@
-//! The events of one reply to a watch, and the cursor at which the client continues.
+//! Builds one reply to a watch: its events, and the cursor at which the client continues.
 //!
-//! A reply may end within a revision. Its cursor then counts the events of that revision that the
-//! client has, so that the next reply neither repeats nor skips one (D18).
+//! The changes of the watched keys are *offered* to a batch in order, and the batch takes as many
+//! as fit. So a reply may end in the middle of a revision. Its cursor then also says how many
+//! events of that revision the client has. That way, the next reply neither repeats nor skips an
+//! event (rule D18).
 
 use bytes::Bytes;
 use synod_protocol::Revision;
@@ -13,31 +15,32 @@ use synod_store::{Change, Storage};
 use crate::history::{cursor_after, hide_compacted, max_scan_bytes};
 use crate::state::State;
 
-/// A scan for one reply passes omitted old values of at most this many times the reply's limit.
+/// A client may ask to omit the keys' previous values, but a scan of the history still has to read
+/// them. So a reply also ends once the omitted values reach this many times its size limit.
 const MAX_OMITTED_RATIO: u64 = 2;
 
 pub(super) struct EventBatch {
-    /// The client's cursor: it has all events up to here.
+    /// The cursor in the client's request. The client has all events up to here.
     start: WatchCursor,
-    /// The cursor after the last change that was offered and fitted.
+    /// The cursor after the last offered change that has fit into the batch.
     end: WatchCursor,
     events: Vec<WatchEvent>,
     bytes: u64,
     /// The limit of `bytes`. A single larger event is sent alone.
     max_bytes: u64,
     old_values: OldValues,
-    /// How many more bytes of old values may be skipped. History pages hold them inline, so this
-    /// bounds the time of a scan.
+    /// How many more bytes of previous values may be omitted. See `MAX_OMITTED_RATIO`.
     omittable_bytes: u64,
-    /// Whether a change was left out, so that no later one may be added.
+    /// Whether a change didn't fit. No later change may then be added, because that would leave a
+    /// gap.
     is_full: bool,
     /// If the client was throttled: milliseconds after which it should retry.
     retry_ms: Option<u64>,
 }
 
 impl EventBatch {
-    /// A batch to which the changes of the watched keys will be offered from the start of the
-    /// cursor's next revision, including those that the client has.
+    /// Creates a batch that will be offered whole revisions. If `start` is in the middle of a
+    /// revision, the batch skips the events that the client already has.
     pub(super) fn new<S: Storage>(start: WatchCursor, old_values: OldValues, state: &State<S>) -> EventBatch {
         EventBatch {
             start,
@@ -52,7 +55,7 @@ impl EventBatch {
         }
     }
 
-    /// A batch to which only the changes after the cursor will be offered.
+    /// Creates a batch that will be offered only the changes after the cursor `start`.
     pub(super) fn resuming<S: Storage>(
         start: WatchCursor,
         old_values: OldValues,
@@ -74,13 +77,16 @@ impl EventBatch {
         self.bytes
     }
 
-    /// Ends the batch here, because its client is throttled.
+    /// Ends the batch here, because its client has used up its memory for replies.
     pub(super) fn throttle(&mut self, retry_ms: u64) {
         (self.is_full, self.retry_ms) = (true, Some(retry_ms));
     }
 
-    /// Adds the next change, if it fits. Batches share one copy of its event, which may lack the
-    /// old value only if all of them omit it.
+    /// Adds the next change, if it fits.
+    ///
+    /// `shared` caches the change's event, so that several batches can share one copy. A batch that
+    /// omits previous values caches the event without one. So a batch that needs previous values
+    /// must not get the same `shared`.
     pub(super) fn push(&mut self, mut change: Change<'_>, shared: &mut Option<WatchEvent>) {
         if self.is_full || change.revision <= self.start.revision {
             return;
@@ -98,8 +104,9 @@ impl EventBatch {
         if self.is_full {
             return;
         }
+
         self.end.more += 1;
-        // Events that the client has are counted, but not sent.
+        // An event that the client already has advances the cursor, but isn't sent.
         if self.end > self.start {
             self.bytes += change.bytes();
             let mut event = shared.get_or_insert_with(|| change.to_event()).clone();
@@ -110,12 +117,12 @@ impl EventBatch {
         }
     }
 
-    /// Removes the previous records that a compaction has hidden.
+    /// Removes the keys' previous records from the events, if those records are compacted.
     pub(super) fn hide_compacted(&mut self, history: &History) {
         self.events.iter_mut().for_each(|event| hide_compacted(event, history));
     }
 
-    /// The reply, after all changes up to revision `offered` were offered.
+    /// Builds the reply. `offered` is the revision up to which the history was scanned.
     pub(super) fn into_result(self, offered: Revision) -> QueryResult {
         if let Some(retry_ms) = self.retry_ms.filter(|_| self.events.is_empty()) {
             return QueryResult::Busy { retry_ms };

@@ -1,8 +1,12 @@
-//! Synced watches: those that have all changes so far, indexed by the keys for which they wait.
+//! Stores the *synced* watches. As in etcd, these are the watches whose clients have all changes so
+//! far, and that wait for the next one.
 //!
-//! Each watch is filed under the common prefix of its key range. For a changed key, only the
-//! watches whose prefix is a prefix of that key are examined, however many others there are. Their
-//! memory counts against a quota for each user or client (A8).
+//! Each watch is indexed by the prefix that all keys in its range share. For example, a watch from
+//! `/app/a` to `/app/z` is indexed by `/app/`. When `/app/b` changes, only the watches under a
+//! prefix of that key are examined, however many other watches there are.
+//!
+//! The memory of the watches counts against a quota for each user or connection (A8: no user can
+//! take all resources).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +17,9 @@ use synod_protocol::selection::OldValues;
 
 use crate::admission::MemoryOwner;
 
-/// The client, and the number that it gave the watch.
+/// Identifies a watch by its client, and by the id that the client gave it.
 pub(super) type WatchId = (ClientId, u64);
-/// Bytes that a watch takes beside its keys.
+/// Bytes that a watch takes in addition to its keys.
 const WATCH_OVERHEAD_BYTES: usize = 512;
 const MIN_ID: WatchId = (ClientId(0), 0);
 const MAX_ID: WatchId = (ClientId(u64::MAX), u64::MAX);
@@ -36,7 +40,7 @@ struct SyncedWatch {
     reservation: Reservation,
 }
 
-/// The memory of one watch.
+/// The memory that one watch takes, and the user or connection to which it is charged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Reservation {
     owner: MemoryOwner,
@@ -56,8 +60,8 @@ impl SyncedWatches {
         self.watches.is_empty()
     }
 
-    /// Whether the owner would stay within `max_bytes` with this reservation. Its first watch
-    /// always fits, however long the keys are.
+    /// Whether the owner would stay within `max_bytes` with this reservation. An owner's first
+    /// watch always fits, however long its keys are.
     pub(super) fn fits(&self, Reservation { owner, bytes }: Reservation, max_bytes: u64) -> bool {
         self.reserved_bytes.get(&owner).is_none_or(|reserved| reserved + bytes <= max_bytes)
     }
@@ -105,7 +109,7 @@ impl SyncedWatches {
         self.watches[&id].old_values
     }
 
-    /// The watches whose keys and cursor match.
+    /// The watches for whose keys and cursor `matches` is true.
     pub(super) fn matching(&self, matches: impl Fn(&KeyRange, WatchCursor) -> bool) -> Vec<WatchId> {
         let found = self.watches.iter().filter(|(_, watch)| matches(&watch.keys, watch.cursor));
         found.map(|(id, _)| *id).collect()
@@ -124,8 +128,11 @@ impl SyncedWatches {
         let key = Bytes::copy_from_slice(key);
         let (whole, mut max_len) = (key.clone(), Some(key.len()));
         let candidates = std::iter::from_fn(move || {
-            // Find the last prefix that sorts at or before this much of the key. If the key doesn't
-            // start with it, then no prefix of the key is longer than what the two have in common.
+            // Find the indexed prefixes of the key, longest first. Look up the last entry that
+            // sorts at or before the key's first `length` bytes. If the key starts with that entry,
+            // yield its watches, and continue with shorter prefixes. If not, continue with the part
+            // that the entry and the key have in common, because no longer prefix of the key
+            // remains.
             while let Some(length) = max_len {
                 let (prefix, _) = self.by_prefix.range(..=(key.slice(..length), MAX_ID)).next_back()?;
                 let common = prefix.iter().zip(&key).take_while(|(ours, theirs)| ours == theirs).count();

@@ -1,11 +1,14 @@
-//! Unsynced watches: those whose cursor is behind the applied revision, so that the history must be
-//! scanned for their keys.
+//! Serves *unsynced* watches. As in etcd, these are the watches whose position (their cursor) is
+//! behind the learner's revision, so that the history must be scanned for their keys.
 //!
-//! After a pause or a change of learner, many of them arrive at once. If each scanned by itself,
-//! they would fall behind faster than they are answered. So watches that arrive in a row catch up
-//! as a batch, the oldest cursor first: each segment of the history is read once for all of them,
-//! and sorted by key. That applies to the pages in memory. A watch that is further behind uses the
-//! history's index instead.
+//! Many of them arrive at once after a pause, or when clients switch to another learner. If each
+//! watch scanned the history by itself, the watches would fall behind faster than they are
+//! answered. So watches that arrive together share one scan, starting with the oldest cursor. The
+//! scan reads the history in *segments*. Each segment is read once and sorted by key, so that every
+//! watch finds its changes quickly.
+//!
+//! Only the most recent history is read in this way. A watch that is further behind finds its
+//! changes through the history's index instead.
 
 use std::ops::ControlFlow;
 
@@ -21,7 +24,8 @@ use super::event_batch::EventBatch;
 use crate::history::{cursor_after, max_scan_bytes, unchanged_until};
 use crate::state::State;
 
-/// Fewer unsynced watches than this are quicker with a scan each.
+/// The number of unsynced watches from which they share a scan. For fewer watches, separate scans
+/// are faster.
 pub(super) const MIN_BATCHED_WATCHES: Cap<usize> = Cap::size(16, 1..=2);
 
 /// Whether the watched keys may have changed after the cursor.
@@ -34,8 +38,8 @@ pub(super) fn needs_scan<S: Storage>(
         && record().is_none_or(|record| record.stamp.modified > after.revision)
 }
 
-/// Scans the history for changes of `keys` after a cursor. Returns the reply, or `None` if there
-/// are none up to the applied revision.
+/// Scans the history for changes of `keys` after a cursor. Returns the reply, or `None` if the keys
+/// haven't changed up to the learner's current revision.
 pub(super) fn scan<S: Storage>(
     keys: &KeyRange,
     after: WatchCursor,
@@ -47,6 +51,7 @@ pub(super) fn scan<S: Storage>(
     if after.revision < history.watchable_after() {
         return Err(HistoryReadError::Forgotten);
     }
+
     let (mut batch, scanned) =
         match shared.and_then(|shared| shared.segment_after(after.revision, history, state)) {
             Some(segment) => {
@@ -73,24 +78,27 @@ pub(super) fn scan<S: Storage>(
                     },
                 )?;
                 if scanned == after.revision && batch.is_empty() {
-                    // This request has only extended the index.
+                    // The scan has spent its whole budget on building the history's index. The
+                    // client must ask again.
                     return Ok(Some(QueryResult::RETRY_AT_ONCE));
                 }
                 (batch, scanned)
             }
         };
+
     batch.hide_compacted(history);
     let is_synced = batch.is_empty() && scanned == state.machine.revision();
     Ok((!is_synced).then(|| batch.into_result(scanned)))
 }
 
-/// The scan of a batched catch-up. It keeps the segment that it read last.
+/// A scan of the history that several watches share. It caches the segment that it read last.
 #[derive(Debug, Default)]
 pub(super) struct SharedScan(Option<Segment>);
 
 impl SharedScan {
-    /// The segment with the next changes after a revision, which must not be below that of the
-    /// previous call. `None` if those changes are too many, or can't be read at the moment.
+    /// The segment that has the next changes after the revision `after`. That revision must not
+    /// decrease from one call to the next. Returns `None` if the revision isn't recent enough for a
+    /// shared scan, or if the changes can't be read at the moment.
     fn segment_after<S: Storage>(
         &mut self,
         after: Revision,
@@ -106,7 +114,7 @@ impl SharedScan {
     }
 }
 
-/// All changes between two revisions.
+/// All changes after the revision `after`, up to and including the revision `upto`.
 #[derive(Debug)]
 struct Segment {
     after: Revision,
@@ -121,7 +129,8 @@ impl Segment {
         let (mut events, mut bytes, mut upto) = (Vec::new(), 0, after);
         if !history.has_pending_deletes(&KeyRange::all(), after) {
             let scanned = history.changes(after, max_bytes, &mut |_, change| {
-                // One revision may have any number of changes.
+                // A single revision may have any number of changes, so stop in the middle of one if
+                // the segment gets too large. The events of that revision are dropped below.
                 if bytes > 2 * max_bytes {
                     return ControlFlow::Break(());
                 }
@@ -131,22 +140,25 @@ impl Segment {
             });
             upto = scanned.unwrap_or(after);
         }
+
         events.retain(|event| event.revision <= upto);
         let mut by_key: Vec<usize> = (0..events.len()).collect();
         by_key.sort_unstable_by_key(|index| &events[*index].key);
         Segment { after, upto, events, by_key }
     }
 
-    /// Offers the changes of `keys` to a batch, in revision order.
+    /// Passes this segment's changes of `keys` to `batch`, in revision order.
     fn offer(&self, keys: &KeyRange, batch: &mut EventBatch) {
         fn borrowed(record: &Record) -> RecordRef<'_> {
             RecordRef { stamp: record.stamp, value: &record.value }
         }
+
         let first = self.by_key.partition_point(|index| self.events[*index].key < keys.first);
         let matching =
             self.by_key[first..].iter().take_while(|index| keys.contains(&self.events[**index].key));
         let mut matching: Vec<usize> = matching.copied().collect();
         matching.sort_unstable();
+
         for event in matching.into_iter().map(|index| &self.events[index]) {
             let records = [event.before.as_ref(), event.after.as_ref()];
             let [before, after] = records.map(|record| record.map(borrowed));
