@@ -57,8 +57,8 @@ impl RestartFiles {
         RestartFiles { directory: directory.into(), roster_number: 0, stored_members, failed_at: None }
     }
 
-    /// Reports it if the file `members` is corrupt. Call this before the first `update`, which
-    /// replaces that file.
+    /// Checks whether the file `members` is corrupt, and reports it if so. Call this before the
+    /// first `update`, which replaces that file.
     pub(crate) fn report_corruption(&self, setup: &Setup) {
         let path = self.directory.join(MEMBERS);
         if self.stored_members.is_none() && fs::read(path).is_ok_and(|bytes| decode(&bytes).is_none()) {

@@ -130,9 +130,9 @@ impl SyncedWatches {
         let candidates = std::iter::from_fn(move || {
             // Find the indexed prefixes of the key, longest first. Look up the last entry that
             // sorts at or before the key's first `length` bytes. If the key starts with that entry,
-            // yield its watches, and continue with shorter prefixes. If not, continue with the part
-            // that the entry and the key have in common, because no longer prefix of the key
-            // remains.
+            // yield its watches, and continue with shorter prefixes. If not, continue with the
+            // bytes that the entry and the key have in common. Any remaining prefix of the key is
+            // at most that long.
             while let Some(length) = max_len {
                 let (prefix, _) = self.by_prefix.range(..=(key.slice(..length), MAX_ID)).next_back()?;
                 let common = prefix.iter().zip(&key).take_while(|(ours, theirs)| ours == theirs).count();

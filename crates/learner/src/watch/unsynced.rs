@@ -24,8 +24,8 @@ use super::event_batch::EventBatch;
 use crate::history::{cursor_after, max_scan_bytes, unchanged_until};
 use crate::state::State;
 
-/// The number of unsynced watches from which they share a scan. For fewer watches, separate scans
-/// are faster.
+/// Unsynced watches share a scan only if there are at least this many. For fewer watches, separate
+/// scans are faster.
 pub(super) const MIN_BATCHED_WATCHES: Cap<usize> = Cap::size(16, 1..=2);
 
 /// Whether the watched keys may have changed after the cursor.
