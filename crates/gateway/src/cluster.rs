@@ -1,8 +1,9 @@
 //! Serves etcd's Cluster service, which lists and changes the members.
 //!
 //! A cluster in etcd mode has a [member list](synod_member::member_list), which these RPCs change.
-//! In any other cluster, the members are the gateways, and the router rejects requests to change
-//! them. Such a cluster is reconfigured with `synod admin change`.
+//! In any other cluster, the gateways are reported as the members. Requests to change them are
+//! rejected before they reach this module, because such a cluster is reconfigured with
+//! `synod admin change`.
 
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ use crate::error::EtcdError;
 use crate::membership::for_clients;
 use crate::settings::REQUEST_TIMEOUT;
 
-/// How long a request that can do without a quorum waits for one. For example, a serializable
-/// MemberList waits this long for a newer list.
+/// The timeout of a quorum read if the request can continue without its result. For example, a
+/// serializable MemberList waits this long for a newer list, and then returns the known list.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl CallContext {
@@ -40,7 +41,8 @@ impl CallContext {
             Ok(self.membership.poller().has_leader() && registry.is_current(&client).await)
         };
 
-        // These three reads run concurrently, so that they share one quorum read.
+        // Each of these three futures may need a quorum read. Run them concurrently, so that they
+        // share one.
         let (known, current, is_current) =
             try_join3(self.refresh_status(Audience::Identified), current, is_current).await?;
         let revision = current.unwrap_or(known.value);
@@ -89,10 +91,14 @@ impl CallContext {
     ) -> Result<MemberUpdateResponse, EtcdError> {
         let peer_urls = checked_urls(&request.peer_ur_ls)?;
 
-        // The quorum may need the vote of the member whose URL is being corrected, so first let the
-        // roles reach that member at its new URLs. Without a quorum, the user's permissions can be
-        // checked only by a stale read. No permission is needed if the request only repeats the
-        // URLs in this member's own flags. Changing the list itself always requires root.
+        // Changing the list needs a quorum, and the quorum may need the very member whose URL is
+        // wrong. So if there is no quorum, first give the new URLs to the cluster's processes, so
+        // that they can reach that member. This step is allowed in two cases:
+        //
+        // - The request only repeats the peer URLs in this member's own command-line flags.
+        // - The user has root's permissions according to a stale read, which needs no quorum.
+        //
+        // The change of the list itself always requires root.
         let repeats_flags = |registry: &Registry| {
             registry.own().is_some_and(|own| own.id == request.id)
                 && peer_urls.iter().all(|url| registry.unlisted_urls().contains(url))

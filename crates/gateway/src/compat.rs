@@ -1,5 +1,5 @@
-//! Aliases that keep the public names of release 15f95a26 available to other programs. The rest of
-//! this crate doesn't use them.
+//! Aliases for public items that were renamed after release 0.1.0 (commit 15f95a26), so that
+//! programs that use the old names still compile. The rest of this crate doesn't use them.
 
 use std::convert::Infallible;
 use std::io;

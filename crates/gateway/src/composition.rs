@@ -1,6 +1,6 @@
 //! Runs a gateway inside `synod-server`, together with the host's other roles. [`synod_member`]
-//! manages the server's life cycle, and this module supplies the gateway through that crate's
-//! traits.
+//! starts and stops the server, and controls the gateway through the traits `ClientPorts` and
+//! `Gateway`. This module implements those traits.
 
 use std::convert::Infallible;
 
@@ -46,11 +46,12 @@ pub fn serve(plan: ServerPlan, stop: Stop) -> BoxFuture<'static, Result<()>> {
     synod_member::driver::run_from_file(with_ports(plan), stop)
 }
 
-/// Like [`serve`], but runs the roles that `finder` finds. Whenever `finder` finds more roles, the
-/// server restarts with a new result of `plan`.
+/// Like [`serve`], but `finder` determines which roles belong to this host, and `plan` turns those
+/// roles into a `ServerPlan`. If a later DNS lookup finds another role, the server calls `plan`
+/// again and restarts.
 ///
 /// # Errors
-/// Also fails if the server has no role, or if `plan` fails.
+/// As for `serve`. Also fails if this host has no role, or if `plan` fails.
 pub fn serve_found_roles(
     finder: RoleFinder,
     plan: impl Fn(HostRoles) -> Result<ServerPlan> + Send + 'static,

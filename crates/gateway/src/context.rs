@@ -3,8 +3,9 @@
 //! Each of etcd's services adds its handlers to [`CallContext`] in its own module. The context is
 //! only a bundle of handles, and has no mutable state of its own.
 //!
-//! The *high-water mark* is the highest revision that this gateway has reported or confirmed.
-//! Serializable reads must not return an older state. See `membership::high_water`.
+//! The *high-water mark* is the highest revision that this gateway has reported to a client or seen
+//! in a quorum read. A serializable read must not return an older state than that. See
+//! `membership::high_water`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,22 +32,23 @@ use crate::membership::poller::ClusterPoller;
 use crate::settings::REQUEST_TIMEOUT;
 use crate::shared_watch::PollRegistry;
 
-/// How long a request that can do without a quorum waits for one.
+/// The timeout of a quorum read if the request can continue without its result.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval between two reads from a learner that hasn't reached the high-water mark.
+/// The interval between two reads while the gateway waits for a learner to reach the high-water
+/// mark.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The gRPC metadata with which a client requests an immediate failure while there is no leader.
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
-/// The clients that may send a request that needs no permission on any key, while authentication is
-/// enabled.
+/// Some requests need no permission on any key. This type says which clients may send such a
+/// request while authentication is enabled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
     /// Existing users.
     Users,
-    /// Existing users, and also clients whose certificate's [subject](CallContext::subject) isn't a
-    /// user.
+    /// Existing users, and also clients that are identified by a certificate whose
+    /// [subject](CallContext::subject) isn't the name of a user.
     Identified,
 }
 
@@ -61,7 +63,8 @@ pub(crate) struct CallContext {
     pub(crate) client: Client,
     /// A Synod client with the gateway's own permissions, which are unrestricted.
     pub(crate) admin_client: Client,
-    /// The watch polls that `client` has in flight.
+    /// The long polls that `client` has in flight for watches. Watches of the same keys share a
+    /// poll.
     pub(crate) watch_polls: Arc<PollRegistry>,
     /// The key counts of the ranges that `client` has listed recently.
     pub(crate) counts: Arc<CountCache>,
@@ -75,9 +78,10 @@ pub(crate) struct CallContext {
 impl CallContext {
     /// Runs a write that the storage quota may reject.
     ///
-    /// A member that opened its ports without a leader may not have applied its configured quota
-    /// yet. If the write is rejected during that time, it has had no effect. This function then
-    /// waits until the quota is applied, and runs the write again.
+    /// In etcd mode, a member sets the cluster's quota from its flags. If the member started
+    /// without a leader, it may not have done so yet, and an outdated quota may reject the write. A
+    /// rejected write has no effect, so this function then waits until the quota is set, and runs
+    /// the write again.
     pub(crate) async fn under_current_quota<T, F: Future<Output = Result<T, CallError>>>(
         &self,
         write: impl Fn() -> F,
@@ -117,8 +121,11 @@ impl CallContext {
         self.header_of_write(outcome, receipt).await
     }
 
-    /// Returns the response header for a write other than a put or a transaction, given the
-    /// cluster's reply. Fails if the write was a compaction of an already compacted revision.
+    /// Returns the response header for a write other than a put or a transaction. The `receipt` is
+    /// an extra message from the learner, with details that `outcome` lacks, such as the write's
+    /// revision.
+    ///
+    /// Fails if the write was a compaction of an already compacted revision.
     pub(crate) async fn header_of_write(
         &self,
         outcome: Outcome,
@@ -130,8 +137,8 @@ impl CallContext {
                 revision
             }
             // The write changed no key and has no receipt, so its revision is unknown. Use the
-            // current revision. The write has taken effect, so any error is reported as a timeout,
-            // which doesn't imply otherwise.
+            // current revision instead. If that read fails, report a timeout: any other error would
+            // wrongly suggest that the write had no effect.
             (_, None) => self.current_revision().await.map_err(|_| EtcdError::TimedOut)?,
         };
         Ok(self.header(revision))
@@ -154,8 +161,8 @@ impl CallContext {
         self.actor.borrowed().name()
     }
 
-    /// The common name in the client's certificate, if that name identifies the client. A user with
-    /// that name need not exist.
+    /// The common name in the client's certificate, if the client is authenticated by that
+    /// certificate instead of a token. A user with that name need not exist.
     pub(crate) fn subject(&self) -> Option<&str> {
         if let Actor::Login { user, since: None } = &self.actor { Some(user) } else { None }
     }
@@ -174,8 +181,8 @@ impl CallContext {
         }
     }
 
-    /// Returns the current revision and `true`. If no quorum answers soon, returns the revision of
-    /// a serializable read and `false`.
+    /// Returns the current revision, and whether a quorum has confirmed it. If no quorum answers
+    /// soon, the revision comes from a serializable read.
     pub(crate) async fn newest_revision(&self) -> Result<(Revision, bool), CallError> {
         match self.current_revision_soon(KeyRange::none()).await {
             Ok(current) => Ok((current, true)),
@@ -200,8 +207,8 @@ impl CallContext {
         list.revision()
     }
 
-    /// Whether the client has asked to fail rather than wait for a leader. If so, and there is no
-    /// leader, returns `NoLeader`.
+    /// Returns whether the client has asked to fail rather than wait for a leader. Fails with
+    /// `NoLeader` if the client has asked for that and there is no leader now.
     pub(crate) fn needs_leader(&self, headers: &HeaderMap) -> Result<bool, EtcdError> {
         let is_required = requires_leader(headers);
         if is_required && !self.membership.poller().has_leader() {
@@ -211,8 +218,9 @@ impl CallContext {
         }
     }
 
-    /// If `status` reports an outage, and this gateway rejects the cluster that answers it, appends
-    /// the reason for the rejection (rule S13: a request is answered only by the intended cluster).
+    /// Adds an explanation to an `Unavailable` status if the outage is this gateway's own choice.
+    /// The gateway refuses to use the cluster at its configured addresses if that isn't the
+    /// intended cluster (rule S13).
     pub(crate) fn with_refusal(&self, status: Status) -> Status {
         if status.code() == Code::Unavailable
             && let Some(why) = self.client.firm_refusal()
@@ -222,14 +230,14 @@ impl CallContext {
         status
     }
 
-    /// Whether permissions may hide some keys from this client, according to its learner's state.
+    /// Whether permissions may hide some keys from this client. The check uses a stale read.
     pub(crate) async fn is_restricted(&self) -> bool {
         self.actor != Actor::Nobody
             || !self.client.rights_with(Consistency::Stale).await.is_ok_and(|rights| !rights.login)
     }
 
     /// Returns the users and roles that the client may see, and whether the client has root's
-    /// permissions, so that it sees all of them.
+    /// permissions. With root's permissions, the client sees all users and roles.
     pub(crate) async fn rights(&self) -> Result<(Rights, bool), EtcdError> {
         self.rights_with(Consistency::Linearizable).await
     }
@@ -249,9 +257,9 @@ impl CallContext {
         Ok((rights, is_root))
     }
 
-    /// Converts a denial from a check that every existing user passes. If the client is identified
-    /// by its certificate, the result is the error that etcd returns for an unknown user in an RPC
-    /// that requires root.
+    /// Converts `Denied` into etcd's error for an unknown user, if the client is identified by its
+    /// certificate. Use this only after a check that every existing user passes, where a denial
+    /// means that the user doesn't exist.
     fn unknown_user_error(&self, error: EtcdError) -> EtcdError {
         match (error, self.subject()) {
             (EtcdError::Denied, Some("")) => EtcdError::NotLoggedIn,
@@ -260,8 +268,8 @@ impl CallContext {
         }
     }
 
-    /// Rejects a certificate whose subject isn't a user, as etcd does in the RPCs that require
-    /// root.
+    /// Rejects a client whose certificate names a user that doesn't exist. etcd makes this check in
+    /// the RPCs that require root.
     pub(crate) async fn check_subject(&self) -> Result<(), EtcdError> {
         if self.subject().is_none() {
             return Ok(());
@@ -288,8 +296,9 @@ impl CallContext {
     pub(crate) async fn check_login(&self, consistency: Consistency) -> Result<(), EtcdError> {
         match self.client.record("", consistency).await {
             Ok(_) => Ok(()),
-            // The denial may come from a user without permission for this key, or from the
-            // certificate of a removed user. Only an existing user can read its own permissions.
+            // Either the user lacks permission for the empty key, or the certificate belongs to a
+            // removed user. To tell these cases apart, read the user's own permissions, which
+            // succeeds only for an existing user.
             Err(CallError::Failed(Failure::Refused(Refusal::Denied))) => {
                 Ok(self.client.rights_with(consistency).await.map(drop)?)
             }
@@ -297,9 +306,9 @@ impl CallContext {
         }
     }
 
-    /// Checks that the client is part of `audience`, and refreshes the poller's view of the
-    /// cluster. Returns the current revision. Without a quorum, returns a learner's revision or the
-    /// high-water mark, whichever is higher.
+    /// Checks that the client is part of `audience`, and refreshes the gateway's cached status of
+    /// the cluster. Returns the current revision. Without a quorum, returns a learner's revision or
+    /// the high-water mark, whichever is higher.
     pub(crate) async fn refresh_status(&self, audience: Audience) -> Result<At<Revision>, EtcdError> {
         let mark = self.membership.poller().high_water().get();
         let short_client = self.admin_client.with_deadline(QUORUM_TIMEOUT);
@@ -322,16 +331,17 @@ impl CallContext {
         Ok(At { value: known.value.revision.max(floor), slot: known.slot })
     }
 
-    /// Rejects a client that has no permission on any key, before its large request is buffered.
-    /// The cluster checks the individual keys later.
+    /// Rejects a client that has no permission on any key. Call this before buffering a large
+    /// request, so that such a client can't use up memory. The cluster checks the request's own
+    /// keys later.
     pub(crate) async fn authorize_large_request(&self) -> Result<(), EtcdError> {
         if self.limiter.is_recently_authorized() {
             return Ok(());
         }
 
         let check = async {
-            // A user whose roles have no grants may do either everything, like root, or nothing. A
-            // list of all keys shows which.
+            // If none of the user's roles grants a permission, the user either is unrestricted,
+            // like root, or may do nothing. Listing all keys is denied only in the second case.
             if self.client.rights().await?.roles.values().all(|grants| grants.is_empty()) {
                 self.client.list(KeyRange::all()).limit(0).next().await?;
             }
@@ -364,8 +374,9 @@ pub(crate) async fn local_revision(client: &Client, poller: &ClusterPoller) -> R
         return Ok(local);
     }
 
-    // A linearizable read waits for the learner to catch up, or fails over to another learner.
-    // Without a quorum, the learner may still catch up from its peers, so poll it too.
+    // Try two ways at once. A linearizable read waits for the learner to catch up, or fails over to
+    // another learner, but it needs a quorum. Without a quorum, the learner may still catch up from
+    // its peers, and `caught_up` detects that.
     tokio::select! {
         biased;
         current = current_revision(client, Consistency::Linearizable) => {

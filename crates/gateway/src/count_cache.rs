@@ -1,13 +1,13 @@
 //! Caches how many keys follow a page of a list, so that a paginated list counts each key once.
 //!
 //! In etcd, the response to a range with a limit includes the number of keys in the whole range.
-//! Kubernetes requests one page after another at the same revision. Counting the remaining keys for
-//! each page would take quadratic time wherever keys must be scanned: in the disk engine, and in
-//! the history of an older revision.
+//! Kubernetes requests one page after another at the same revision, so each response counts all the
+//! remaining keys. Counting needs a scan in the disk engine, and in the history of an older
+//! revision. Without this cache, such a list would take quadratic time.
 //!
-//! The keys at a revision never change (rule D14: a list shows one moment), so it is enough to
-//! count the keys between two pages. For example, if 9,500 keys follow the first page, and the
-//! second page has 500 keys, then 9,000 keys follow the second page.
+//! The keys at a revision never change (rule D14: a list shows one moment). So a new count follows
+//! from an earlier count, by subtracting the keys in between. For example, if 9,500 keys follow the
+//! first page, and the second page has 500 keys, then 9,000 keys follow the second page.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -36,8 +36,8 @@ struct Count {
 }
 
 impl Count {
-    /// Whether the range of `later` is a suffix of this count's range, at the same revision of the
-    /// same cluster.
+    /// Whether the range of `later` is a suffix of this range, as `c..z` is of `a..z`. Both counts
+    /// must also be for the same revision of the same cluster.
     fn has_suffix(&self, later: &Count) -> bool {
         (self.cluster_generation, self.revision) == (later.cluster_generation, later.revision)
             && self.keys.end == later.keys.end
@@ -46,8 +46,9 @@ impl Count {
 }
 
 impl CountCache {
-    /// Counts `keys`, the rest of a range whose beginning `client` has just read at `revision`.
-    /// That read has already checked the user's permissions, and that the revision isn't compacted.
+    /// Counts `keys`, which are the unread rest of a range. `client` must have just read the
+    /// beginning of that range at `revision`. A cached count relies on that read to have checked
+    /// the user's permissions, and that the revision isn't compacted.
     pub(crate) async fn count_rest(
         &self,
         client: &Client,
@@ -73,7 +74,8 @@ impl CountCache {
         Ok(rest.count)
     }
 
-    /// Returns the cached count of the shortest range that has the range of `rest` as a suffix.
+    /// Among the cached counts whose ranges have `rest` as a suffix, returns the count whose range
+    /// starts last.
     fn nearest_before(&self, rest: &Count) -> Option<Count> {
         let counts = lock(&self.0);
         counts.iter().filter(|earlier| earlier.has_suffix(rest)).max_by_key(|it| &it.keys.first).cloned()
@@ -85,7 +87,8 @@ impl CountCache {
             return;
         }
 
-        // Without a copy, the bounds would keep alive the messages in which they arrived.
+        // The bounds are slices of larger messages. Copy them, so that the cache doesn't keep those
+        // messages in memory.
         let keys = KeyRange { first: Bytes::copy_from_slice(first), end: end.map(Bytes::copy_from_slice) };
 
         let mut counts = lock(&self.0);
@@ -97,7 +100,8 @@ impl CountCache {
 }
 
 /// Counts keys at a revision that is known to exist. Every learner that has the revision returns
-/// the same count, so a quorum read is needed only to wait for a lagging learner.
+/// the same count, so a stale read is tried first. If the learner lacks the revision or refuses the
+/// read, the read is repeated with `consistency`.
 async fn count_at(
     client: &Client,
     keys: KeyRange,

@@ -14,8 +14,8 @@ use synod_member::member_list::ChangeError;
 use synod_protocol::command::Refusal;
 use tonic::{Code, Status};
 
-/// The reason why a request failed. Each error that the gateway needs to recognize has its own
-/// variant.
+/// The reason why a request failed. The errors that the gateway's own code must recognize have
+/// their own variants, and the rest are `Other`.
 #[derive(Clone, Debug)]
 pub(crate) enum EtcdError {
     Compacted,
@@ -24,15 +24,16 @@ pub(crate) enum EtcdError {
     Busy,
     /// A request's results exceed its tenant's memory quota.
     MemoryQuota,
-    /// The response budget has too little free memory at the moment.
+    /// Too little of the response budget is free at the moment. That budget is one memory limit for
+    /// the responses of all tenants together.
     OverBudget,
     /// A request's results exceed the part of the response budget that one response may use.
     ResponseTooLarge {
         max_bytes: usize,
     },
     NoLeader,
-    /// The outcome is unknown, so the request may have taken effect. A client that gets this error
-    /// reads again to find out.
+    /// The outcome is unknown, so the request may have taken effect. To find out, the client must
+    /// read the keys.
     TimedOut,
     Denied,
     NotLoggedIn,
@@ -119,7 +120,8 @@ impl EtcdError {
         EtcdError::new(Code::InvalidArgument, text)
     }
 
-    /// Refuses a transaction that is too large only with the values that its puts keep.
+    /// The error for a transaction that is too large only because of its puts with `ignore_value`.
+    /// Synod writes the current values of those keys again, so they add to the transaction's size.
     pub(crate) fn kept_values_too_large(kept_bytes: usize) -> EtcdError {
         let cause = format!(
             "the transaction keeps at least {kept_bytes} bytes of values with ignore_value. Synod writes those values \

@@ -1,9 +1,11 @@
 //! Serves etcd's KV service, which reads and writes keys.
 //!
-//! [`range`] serves reads, through [`pagination`] or [`sorted_range`]. [`mod@write`] serves single
-//! writes and compaction. [`txn`] serves transactions. It uses [`txn_validation`] to check them,
-//! [`txn_plan`] to translate them, and [`txn_replay`] to evaluate them in the gateway by reading
-//! their keys.
+//! - [`range`] serves reads. It uses [`pagination`] for key order, and [`sorted_range`] for other
+//!   orders.
+//! - [`mod@write`] serves single writes and compaction.
+//! - [`txn`] serves transactions. [`txn_validation`] checks them, and [`txn_plan`] translates them
+//!   into Synod's transactions. [`txn_replay`] computes a transaction's results in the gateway, by
+//!   reading its keys.
 
 mod compare;
 mod moved_ticket;

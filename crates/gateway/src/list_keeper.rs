@@ -1,6 +1,8 @@
-//! Makes a learner retain the revision of a paginated list while the gateway isn't reading pages,
-//! for example because the client is slow. Without such keep-alives, the learner retains the
-//! revision for only a few seconds, and a compaction could then make the list fail.
+//! Keeps a paginated list alive while the gateway isn't reading its pages, for example because the
+//! client is slow.
+//!
+//! A learner retains the revision of a list for only a few seconds after each page. After that, a
+//! compaction could make the list fail. A `ListKeeper` prevents this by sending keep-alives.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -33,8 +35,8 @@ impl ListKeeper {
                 sleep(period).await;
                 let (list, since) = lock(&shared).clone();
                 if since.elapsed() < MAX_STALL {
-                    // Errors are ignored. The next page is then read from the history, or reports
-                    // its own error.
+                    // If a keep-alive fails, the learner may still be able to read the next page
+                    // from its history. If not, that read reports the error.
                     drop(list.keep_alive().await);
                 }
             }
@@ -42,7 +44,8 @@ impl ListKeeper {
         ListKeeper { place, task }
     }
 
-    /// Moves the keeper to the list's current position, and restarts the `MAX_STALL` timer.
+    /// Call this after reading a page. It moves the keeper to the list's current position, and
+    /// restarts the `MAX_STALL` timer.
     pub(crate) fn follow(&self, list: &List) {
         *lock(&self.place) = (Arc::new(list.bookmark()), Instant::now());
     }

@@ -34,10 +34,11 @@ impl CallContext {
         Ok(UnlockResponse { header: self.delete_range(delete, &mut Share::new(&self.limiter)).await?.header })
     }
 
-    /// Joins the queue `name` with the lease `id`, and waits until the client's ticket is first.
+    /// Adds a ticket with the lease `id` to the queue `name`, and waits until that ticket is first.
     ///
-    /// Once this function has succeeded, a failure or cancellation of the request doesn't remove
-    /// the ticket. The handler must therefore respond without awaiting anything else.
+    /// If the request is cancelled during the wait, the new ticket is removed. Once this function
+    /// has succeeded, the ticket stays. So the handler must respond without awaiting anything else.
+    /// Otherwise a cancellation could leave a lock that no client knows it holds.
     pub(crate) async fn acquire(
         &self,
         name: &Bytes,
@@ -50,8 +51,8 @@ impl CallContext {
             None => self.client.grant(DEFAULT_LEASE_TTL).await?,
         };
 
-        // The client's token may become invalid while it waits. Its ticket must still be removed
-        // then, so the removal uses the gateway's own permissions.
+        // If the client's token becomes invalid during the wait, the client can't remove its ticket
+        // any more. So abandoned tickets are removed with the gateway's own permissions.
         let queue = self.client.wait_queue(name).cleaned_up_by(&self.admin_client);
         let confirm = move || {
             let login = login.clone();

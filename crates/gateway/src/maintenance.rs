@@ -30,11 +30,12 @@ use crate::grpc::WithTail;
 use crate::membership::condition::Condition;
 use crate::version::{CLUSTER_VERSION, VERSION};
 
-/// The timeout of a read during a CORRUPT alarm, that is, while the learners' states have diverged.
+/// How long Alarm and Status requests wait for their reads during a CORRUPT alarm. That alarm means
+/// that the learners' states have diverged.
 const DIVERGED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An additional field of [`StatusResponse`], which is encoded after it. Adding the field to that
-/// released struct would break its API.
+/// An additional field of [`StatusResponse`]. Adding the field to that public struct would break
+/// the crate's API, so the field is encoded separately and appended to the response.
 #[derive(Message)]
 struct StatusQuota {
     #[prost(int64, tag = "12")]
@@ -70,9 +71,11 @@ impl CallContext {
         })
     }
 
-    /// Returns the result of `reads`, or `None` if they time out during a CORRUPT alarm, when
-    /// possibly no learner answers. After `None`, the client's permissions haven't been checked, so
-    /// the response may reveal only what `/health` shows to everyone.
+    /// Returns the result of `reads`. During a CORRUPT alarm, it may be that no learner answers, so
+    /// the reads get a short timeout, after which this function returns `None`.
+    ///
+    /// With `None`, the client's permissions haven't been checked. The response may then reveal
+    /// only what `/health` shows to everyone.
     async fn unless_all_diverged<T>(
         &self,
         reads: impl Future<Output = Result<T, EtcdError>>,
@@ -107,8 +110,8 @@ impl CallContext {
     }
 
     async fn status_of_cluster(&self) -> Result<StatusResponse, EtcdError> {
-        // A loading cluster answers reads only of the empty key, so read another key to find out
-        // whether the cluster is loading.
+        // Find out whether the cluster is loading a backup. Such a cluster refuses reads of every
+        // key except the empty key, so try to read another key.
         let other_key = self.admin_client.record("\0", Consistency::Stale).map(Ok);
         let (At { value: revision, slot: Slot(slot) }, other_key) =
             try_join(self.refresh_status(Audience::Users), other_key).await?;
@@ -117,8 +120,8 @@ impl CallContext {
         let size = to_i64(poller.bytes());
         let has_leader = poller.has_leader();
         let mut errors = Vec::from_iter((!has_leader).then(|| EtcdError::NoLeader.message()));
-        // The first read may have run before the load ended, whereas the quorum read may have
-        // waited for that end. So check again.
+        // The load may have ended after `other_key` was read, while `refresh_status` was still
+        // waiting. So read again before reporting that the cluster is loading.
         if other_key.is_err()
             && let Err(CallError::Failed(Failure::Refused(refusal @ Refusal::Restoring))) =
                 self.admin_client.record("\0", Consistency::Stale).await
@@ -142,10 +145,11 @@ impl CallContext {
         })
     }
 
-    /// Makes all learners reclaim disk space, because the size in a Status response may come from
-    /// any of them. Tools read that size next, so the request waits until the learners have
-    /// finished. As in etcd, the request fails if the client's deadline passes first, but the work
-    /// continues.
+    /// Makes the learners reclaim disk space. All learners do so, because the size in a Status
+    /// response may come from any of them. Tools check that size right after defragmenting, so the
+    /// request waits until the learners have finished.
+    ///
+    /// As in etcd, the request fails if the client's deadline passes first, but the work continues.
     pub(crate) async fn defragment(
         &self,
         DefragmentRequest {}: DefragmentRequest,
@@ -156,7 +160,8 @@ impl CallContext {
         let cluster = self.membership.poller().with_members(self.membership.cluster());
         let result = synod_operator::defragment(&cluster, slot).await;
         self.membership.poller().refresh().await;
-        // With this code, etcd's clients show the reason instead of retrying until their deadline.
+        // Use `FailedPrecondition`, so that etcd's clients show the reason instead of retrying
+        // until their deadline.
         result.map_err(|error| EtcdError::Other(Status::failed_precondition(error.to_string())))?;
 
         // As in etcd, the response has no header.

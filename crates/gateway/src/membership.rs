@@ -1,14 +1,14 @@
-//! The cluster's membership as etcd clients see it, in which the members are the gateways.
+//! Presents the cluster to etcd clients as a list of members, one of which is the leader.
 //!
-//! Clients connect to the members' addresses, so Synod's acceptors, proposers and learners aren't
-//! members in this sense. `synod admin` reconfigures those. Each gateway publishes a *card*, which
-//! is its entry for the member list, and the [`poller`] collects the cards of the other gateways.
+//! Clients connect to the members' addresses, so the members are the gateways. Synod's acceptors,
+//! proposers and learners aren't members in this sense, and are reconfigured with `synod admin`.
+//! Each gateway publishes a *card* with its ID, name and URLs, and the [`poller`] collects the
+//! cards of the other gateways. A cluster in etcd mode instead takes its members from a [replicated
+//! list](synod_member::member_list).
 //!
 //! One member must be reported as the leader, because some backup tools run only on the leader's
-//! host. That member is the gateway in the leading proposer's server, or else one of the serving
-//! gateways.
-//!
-//! A cluster in etcd mode has a [replicated list](synod_member::member_list) of members instead.
+//! host. If the leading proposer shares a server with a gateway, that gateway is reported.
+//! Otherwise one of the gateways that reach a quorum is reported.
 
 pub(crate) mod condition;
 mod high_water;
@@ -50,7 +50,7 @@ pub(crate) struct Membership {
     limiters: Arc<Limiters>,
     /// This gateway's entry in the member list.
     card: Member,
-    /// Access to the state of the server's roles, if this gateway is part of a server.
+    /// Reports the health of the server's other roles. `None` for a standalone gateway.
     probes: Option<Probes>,
     /// The member list, in etcd mode.
     registry: Option<Arc<Registry>>,
@@ -114,7 +114,8 @@ fn member(cluster: &Cluster, client_ur_ls: Vec<String>) -> Member {
     Member { id: stable_id(cluster, &name), name, peer_ur_ls, client_ur_ls, is_learner: false }
 }
 
-/// The port that represents a gateway in the member list.
+/// The gateway's first listening port. Its address appears in the member list, unless client URLs
+/// are configured.
 pub(crate) struct FirstPort<'a> {
     pub(crate) scheme: &'a str,
     /// The port's address exactly as the operator wrote it.
@@ -122,8 +123,8 @@ pub(crate) struct FirstPort<'a> {
     pub(crate) bound: SocketAddr,
 }
 
-/// Returns the address at which clients can reach a gateway that listens on this port. A matching
-/// address in the cluster file's `gateways` is preferred.
+/// Returns the address at which clients can reach a gateway that listens on this port. If the
+/// cluster file's `gateways` has an entry for this port, returns that entry.
 async fn advertised_address(cluster: &Cluster, &FirstPort { typed, bound, .. }: &FirstPort<'_>) -> String {
     let is_wildcard = bound.ip().is_unspecified();
     for listed in cluster.gateways.iter().filter(|listed| is_connectable(listed)) {
@@ -133,8 +134,8 @@ async fn advertised_address(cluster: &Cluster, &FirstPort { typed, bound, .. }: 
             .flatten()
             .filter(|candidate| candidate.port() == bound.port())
         {
-            // Binding succeeds only for this host's own addresses, so it shows whether the
-            // candidate is local.
+            // A wildcard listener matches any address of this host. To test whether the candidate
+            // is such an address, try to bind to it.
             if candidate == bound || (is_wildcard && UdpSocket::bind((candidate.ip(), 0)).await.is_ok()) {
                 return listed.clone();
             }
@@ -142,13 +143,14 @@ async fn advertised_address(cluster: &Cluster, &FirstPort { typed, bound, .. }: 
     }
 
     if !is_wildcard {
-        // Prefer the host name to the address that it resolves to, because a certificate contains
-        // the name.
+        // If the operator wrote a host name, use that name instead of the IP address, because the
+        // gateway's certificate contains the name.
         let name = typed.rsplit_once(':').map(|(name, _)| name).filter(|name| !name.contains(':'));
         return name.map_or_else(|| bound.to_string(), |name| format!("{name}:{}", bound.port()));
     }
 
-    // Use the local address of the route to a learner. Connecting a UDP socket sends nothing.
+    // The gateway listens on all interfaces, so choose the interface through which it reaches a
+    // learner. Connecting a UDP socket selects that route without sending anything.
     for learner in cluster.learners.values() {
         if let Ok(socket) = UdpSocket::bind((bound.ip(), 0)).await
             && socket.connect(learner).await.is_ok()
@@ -263,8 +265,10 @@ impl Membership {
         tokio::join!(biased; self.poller.run(&self.cluster, &card, proposer), self.follow_list());
     }
 
-    /// In etcd mode, notifies the poller of each new roster. While the member list isn't
-    /// replicated, also fills it in from the cards of the running gateways.
+    /// In etcd mode, notifies the poller of each new roster.
+    ///
+    /// Below cluster version 4, the member list isn't replicated, and each member keeps its own
+    /// copy. This function then also updates that copy from the cards of the running gateways.
     async fn follow_list(&self) {
         let Some(registry) = self.registry() else { return };
         let mut known = registry.subscribe();
@@ -282,9 +286,10 @@ impl Membership {
     /// Returns the members that MemberList reports.
     ///
     /// In etcd mode, these are the entries of the member list. Otherwise they are the running
-    /// gateways and the gateways in the cluster file, sorted by their URLs. A gateway in the
-    /// cluster file follows its host's roles: if a reconfiguration has moved the roles to another
-    /// host, the gateway is expected there.
+    /// gateways and the gateways in the cluster file, sorted by their URLs.
+    ///
+    /// The cluster file may be outdated. If a membership change has moved a host's roles to a new
+    /// host, that host's gateway is assumed to have moved with them.
     pub(crate) fn all(&self) -> Vec<Member> {
         if let Some(registry) = &self.registry {
             registry.learn_from(self.running().map(entry_of));
@@ -298,9 +303,10 @@ impl Membership {
             let member_at =
                 |address: &str| member(&self.cluster, vec![format!("{}://{address}", scheme(&self.cluster))]);
 
-            // If the roles have moved, don't add a guessed address in two cases. A gateway may
-            // already run on the new host, and its card has the right port. Or the old gateway may
-            // still run without its roles.
+            // If the roles have moved, `current` is only a guess. Skip it in two cases:
+            //
+            // - A gateway already runs on the new host. Its card has the right port.
+            // - The gateway still runs on the old host, without the roles.
             let is_at_new_host =
                 all.values().flat_map(|it| &it.client_ur_ls).any(|url| host(url) == host(&current));
             if current != *entry && (is_at_new_host || all.contains_key(&member_at(entry).id)) {
@@ -328,9 +334,9 @@ impl Membership {
             self.poller.rediscover().await;
         }
 
-        // Just after startup, the card of a gateway that the cluster file doesn't list may look
-        // stale. Only its next heartbeat shows whether that gateway is running or has failed, so
-        // wait for it.
+        // Just after this gateway has started, it hasn't seen any heartbeat change, so other
+        // gateways' cards look stale. A running gateway that isn't in the cluster file would then
+        // be missing from the list. Wait briefly for its next heartbeat.
         let is_unlisted = |card: Member| self.all().iter().all(|member| member.id != card.id);
         while self.poller.awaits_heartbeats() && self.running().any(is_unlisted) {
             sleep(POLL_INTERVAL / 10).await;
@@ -339,9 +345,9 @@ impl Membership {
 
     /// Returns the running gateways by ID, including this gateway.
     ///
-    /// Learners may keep the card of a hung gateway for a long time, so gateways with stale
-    /// heartbeats are left out. While there is no leader, all heartbeats stop, so no gateway is
-    /// left out.
+    /// Learners may keep the card of a hung gateway for a long time. So a gateway is left out if
+    /// the heartbeat counter on its card has stopped rising. Without a leader, all heartbeats stop,
+    /// so no gateway is left out then.
     fn live(&self) -> BTreeMap<u64, Member> {
         let cards =
             self.poller.cards().into_iter().filter(|card| !card.is_stale || self.poller.is_leaderless());
@@ -373,9 +379,11 @@ impl Membership {
 
     /// Returns the ID of the member that is reported as the leader.
     ///
-    /// This is the member whose proposer leads. If that proposer has no gateway, it is the target
-    /// of the last MoveLeader, provided that the target is serving. Otherwise it is the serving
-    /// member with the lowest URL.
+    /// That member is the first of these that exists:
+    ///
+    /// - The member that shares a server with the leading proposer.
+    /// - The target of the last MoveLeader request, if `serving` includes it.
+    /// - The member with the lowest URL in `serving`.
     pub(crate) fn leader(&self) -> u64 {
         if let Some(id) = self.proposers().get(&self.poller.leading_proposer()) {
             return *id;
@@ -386,8 +394,9 @@ impl Membership {
         first.map_or(self.member_id, |first| first.id)
     }
 
-    /// Whether this gateway is the reported leader. If several gateways have the same member ID,
-    /// only the serving gateway with the lowest instance number counts as the leader.
+    /// Whether this gateway is the reported leader. Gateways that advertise the same URL have the
+    /// same member ID. Among those that are serving, only the gateway with the lowest random
+    /// `instance` number counts as the leader.
     pub(crate) fn is_leader(&self) -> bool {
         let is_earlier_instance = |card: Card| {
             card.is_serving

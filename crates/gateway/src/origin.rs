@@ -1,8 +1,8 @@
 //! Identifies the connection that a request came from, and logs denied requests.
 //!
 //! Anyone who can reach a port can cause denials at any rate, so the log is rate-limited. In each
-//! interval, it has at most one line per pair of user and address, and at most `MAX_LINES` lines in
-//! total. The other denials are only counted.
+//! `LOG_INTERVAL`, it has at most one line per pair of user and address, and at most `MAX_LINES`
+//! lines in total. The other denials are only counted.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -21,7 +21,7 @@ use crate::error::{TooLarge, details, is_denial, is_too_large};
 use crate::read_progress::ReadProgress;
 use crate::util::lock;
 
-/// The time in which a pair of user and address is logged once.
+/// The period to which the limits on log lines apply.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of lines per `LOG_INTERVAL`.
 const MAX_LINES: usize = 16;
@@ -45,8 +45,8 @@ impl Peer {
         self.address
     }
 
-    /// Logs why the client's TLS handshake failed, unless the client merely disconnected, as a port
-    /// check does.
+    /// Logs why the client's TLS handshake failed. Logs nothing if the client merely disconnected,
+    /// as a TCP health check does.
     pub(crate) fn log_refusal(&self, error: &LinkError) {
         if matches!(error, LinkError::Io(error) if error.kind() != ErrorKind::InvalidData) {
             return;
@@ -81,8 +81,8 @@ impl Origin {
         self.progress.as_ref()
     }
 
-    /// Logs the status of this user's call if it is a denial, or refuses its size. The name is
-    /// empty for no user.
+    /// Logs `status` if it denies access, or rejects the request as too large. `user` is empty for
+    /// an anonymous client.
     pub(crate) fn log_denial(&self, user: &str, status: &Status) {
         if is_too_large(status) && self.peer.denials.admit_refusal("too large", self.peer.address) {
             let why = details::cause(status).unwrap_or_else(|| status.message().into());
@@ -122,8 +122,9 @@ struct Interval {
 }
 
 impl Interval {
-    /// Claims a line for this user or reason at `address`. Returns false if the pair already has a
-    /// line in the current interval, or if no line is left.
+    /// Returns whether a line about `subject` at `address` may be logged, and counts that line.
+    /// `subject` is a user name or the reason for a refusal. Returns false if this pair was already
+    /// logged in the current interval, or if the interval has `MAX_LINES` lines.
     fn claim_line(&mut self, subject: &str, address: IpAddr) -> bool {
         if self.began.is_none_or(|began| began.elapsed() >= LOG_INTERVAL) {
             self.began = Some(Instant::now());
@@ -145,8 +146,8 @@ impl DenialLog {
         None
     }
 
-    /// Returns whether a refusal other than a denial may be logged. Such refusals share the limit
-    /// on lines, but don't affect the count of suppressed denials.
+    /// Returns whether a failed TLS handshake or an oversized request may be logged. These refusals
+    /// share the limit on lines with denials, but aren't counted as suppressed denials.
     fn admit_refusal(&self, why: &str, address: IpAddr) -> bool {
         lock(&self.0).claim_line(why, address)
     }

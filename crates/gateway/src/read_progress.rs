@@ -15,10 +15,11 @@ use tonic::body::Body;
 
 use crate::util::lock;
 
-/// Reading this much of a large response counts as progress.
+/// A large response is sent in slices of this size. Each slice that the client reads counts as
+/// progress.
 const SLICE_BYTES: usize = 128 << 10;
-/// How long a client may read nothing while other responses need the memory that its response
-/// holds.
+/// How long a client may go without reading, if other responses are waiting for the memory that its
+/// response holds. After that, its connection is closed.
 pub(crate) const MAX_STALL: Duration = Duration::from_secs(10);
 
 /// Removes the next slice from `rest`.

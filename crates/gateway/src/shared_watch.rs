@@ -1,11 +1,13 @@
 //! Lets watches of the same keys share one watch at the learner.
 //!
-//! A watch is a series of long polls, each of which starts at the cursor of the previous reply.
-//! Watches that wait at the same cursor join the same poll, as with Go's `singleflight`. The reply
-//! gives all of them the same next cursor, so they stay together. A watch whose client reads slowly
-//! misses the next poll, and polls on its own until it has caught up. No watch waits for another,
-//! and nothing is queued for a slow watch. Each watch still receives every change once and in order
-//! (rules D17 and D18).
+//! A watch is a series of long polls. Each reply contains a *cursor*, the position in the history
+//! from which the next poll continues. Watches that wait at the same cursor join the same poll, as
+//! with Go's `singleflight`. The reply gives all of them the same next cursor, so they stay
+//! together.
+//!
+//! A watch whose client reads slowly misses the next poll, and polls on its own until it has caught
+//! up. No watch waits for another, and nothing is queued for a slow watch. Each watch still
+//! receives every change once and in order (rules D17 and D18).
 //!
 //! Watches share polls only if they use the same Synod client, because they then have the same
 //! permissions.
@@ -27,8 +29,8 @@ use crate::util::lock;
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) events: Vec<WatchEvent>,
-    /// The events in etcd's encoding. The first watcher encodes them for all the others. The value
-    /// is `None` if the events are too large to be shared in this way.
+    /// A cache of the events in etcd's encoding, which the first watch fills for all the others. It
+    /// holds `None` if the events are too large to be shared in this way.
     pub(crate) encoded: OnceLock<Option<Bytes>>,
 }
 
@@ -43,7 +45,8 @@ fn shared(events: Vec<WatchEvent>) -> Events {
 struct Position {
     keys: KeyRange,
     old_values: OldValues,
-    /// Identifies the cluster to which the revision in `cursor` belongs.
+    /// Changes when the cluster is replaced, for example by a restore. `cursor` is valid only in
+    /// this generation.
     cluster_generation: u64,
     cursor: WatchCursor,
 }
@@ -57,8 +60,8 @@ pub(crate) struct PollRegistry(Mutex<BTreeMap<Position, Weak<Poll>>>);
 struct Poll {
     /// The poll's result, once there are changes or an error.
     outcome: watch::Receiver<Option<Outcome>>,
-    /// While there is no result, the cursor up to which the learner has confirmed that nothing has
-    /// changed.
+    /// The learner has confirmed that nothing has changed up to this cursor. It is updated only
+    /// while there is no `outcome`.
     progress: watch::Receiver<WatchCursor>,
     /// Makes the poll request a progress report from the learner.
     progress_request: Arc<Notify>,
@@ -83,7 +86,8 @@ struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         let mut polls = lock(&self.registry.0);
-        // An aborted task ends with a delay, so a new poll may already have replaced this poll.
+        // An aborted task ends with a delay. Meanwhile, a new poll may have been registered for the
+        // same position, and that poll must not be removed.
         if polls.get(&self.position).is_some_and(|poll| poll.ptr_eq(&self.poll)) {
             polls.remove(&self.position);
         }
@@ -118,8 +122,8 @@ impl PollRegistry {
     }
 }
 
-/// Polls until there are changes. Meanwhile, reports the cursor to `progress` whenever
-/// `progress_request` is notified.
+/// Polls until there are changes. Whenever `progress_request` is notified, asks the learner for an
+/// immediate reply. If that reply has no changes, sends its cursor to `progress`.
 async fn await_changes(
     changes: &mut synod_client::Watch,
     progress_request: &Notify,
@@ -140,8 +144,8 @@ async fn await_changes(
 }
 
 impl Position {
-    /// Creates a watch at the learner that continues from this position. Fails if the client's
-    /// cluster has been replaced since.
+    /// Creates a watch at the learner that continues from this position. Fails if the position
+    /// belongs to a cluster that has since been replaced.
     fn watch(&self, client: &Client) -> Result<synod_client::Watch, CallError> {
         let mut watch = client.watch(self.keys.clone()).resume(self.cursor);
         if self.old_values == OldValues::Omitted {
@@ -211,8 +215,8 @@ impl SharedWatch {
     /// [`SharedWatch::revision`] then shows how far the watch has progressed.
     pub(crate) async fn next_batch_or_progress(&mut self) -> Result<Events, CallError> {
         let Some(poll) = &self.poll else {
-            // Don't join an existing poll here. The learner must see a new watch's start, so that
-            // it can report whether that revision is compacted.
+            // Ask the learner directly instead of joining another watch's poll. The start revision
+            // may have been compacted since that poll began, and only a new request reports that.
             let mut changes = self.position.watch(&self.client)?;
             let events = changes.next_batch(true).await?;
             self.position.cursor = changes.cursor().unwrap_or_default();

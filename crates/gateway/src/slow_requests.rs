@@ -21,7 +21,8 @@ use crate::api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, Txn
 use crate::context::CallContext;
 use crate::convert::key_range;
 
-/// A request extension that receives the request's keys when its message is decoded.
+/// Stored in the HTTP request's extensions. When the message is decoded, `note_keys` puts its keys
+/// here for the timer.
 #[derive(Clone, Default)]
 struct KeySlot(Arc<OnceLock<Option<LoggedKeys>>>);
 
@@ -60,8 +61,9 @@ impl CallTimer {
         self.ctx = self.log.map(|_| Arc::clone(ctx));
     }
 
-    /// Moves the timer into the response's body, so that it runs until the body is dropped. That is
-    /// skipped if the response isn't streamed and the request hasn't been slow so far.
+    /// Call this when the response is ready. If the response is streamed or already slow, moves the
+    /// timer into its body, so that the timer runs until the body is dropped. Otherwise discards
+    /// the timer without logging.
     #[inline]
     pub(crate) fn observe(
         mut self,

@@ -12,8 +12,8 @@ pub(crate) fn unix_seconds() -> u64 {
     synod_link::host::unix_time().as_secs()
 }
 
-/// An executor that spawns hyper's tasks on the same host as their connection. This matters in
-/// tests, which run many virtual hosts in one runtime.
+/// An executor that spawns hyper's tasks through `synod_link::host`. Tests simulate many hosts in
+/// one runtime, and each task must stay on the simulated host of its connection.
 #[derive(Clone, Copy)]
 pub(crate) struct HostExecutor;
 

@@ -1,7 +1,8 @@
 //! The etcd version that the gateway reports to clients.
 
-/// The etcd version that the gateway reports. The gateway provides what clients of this version
-/// need.
+/// The etcd version that the gateway reports. The gateway implements the features that clients
+/// expect from this version.
 pub const VERSION: &str = "3.6.5";
-/// The cluster and storage version that the gateway reports.
+/// etcd's cluster version and storage version, as the gateway reports them. This is unrelated to
+/// Synod's own cluster version.
 pub(crate) const CLUSTER_VERSION: &str = "3.6.0";

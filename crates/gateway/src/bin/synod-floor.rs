@@ -1,5 +1,5 @@
-//! A baseline for benchmarks: the gateway's HTTP/2 server with canned responses and no store. No
-//! real store behind that server can be faster, so its latency is a lower bound, or *floor*.
+//! A baseline for benchmarks: the gateway's HTTP/2 server with canned responses and no store. A
+//! real store could only add latency, so this program's latency is a lower bound, or *floor*.
 //! `scripts/etcd-clients.sh floor` runs this program.
 //!
 //! Each argument is an address to listen on, and is served by its own thread.
@@ -32,8 +32,8 @@ static STREAMS: Mutex<Vec<Arc<WatchStream>>> = Mutex::new(Vec::new());
 
 struct WatchStream {
     responses: UnboundedSender<Bytes>,
-    /// The number of watches that the client has created on this stream. They last as long as the
-    /// stream.
+    /// The number of watches that the client has created on this stream. Cancellations are ignored,
+    /// so each watch lasts as long as the stream.
     watches: AtomicI64,
 }
 
@@ -133,8 +133,8 @@ fn range(count: usize, value_bytes: usize) -> Bytes {
     frames([RangeResponse { header: header(1), kvs, more: false, count: count as i64 }], &[])
 }
 
-/// Encodes `messages` with their gRPC prefixes. The encoded fields in `shared` are appended to each
-/// message.
+/// Encodes `messages` with their gRPC prefixes. `shared` holds protobuf fields that are already
+/// encoded, and is appended to every message.
 fn frames(messages: impl IntoIterator<Item = impl Message>, shared: &[u8]) -> Bytes {
     let mut bytes = Vec::new();
     for message in messages {

@@ -1,7 +1,8 @@
-//! The details of a gRPC status, in the form of `google.rpc.Status`.
+//! Adds an explanation to a gRPC error without changing the error's message.
 //!
-//! etcd's clients recognize an error by its exact message. So a cause that etcd doesn't have is put
-//! into the details, as a `google.rpc.LocalizedMessage`.
+//! etcd's clients recognize an error by its exact message, so the gateway can't append a cause that
+//! is specific to Synod. It puts the cause into the status's details instead. The details are an
+//! encoded `google.rpc.Status` that contains a `google.rpc.LocalizedMessage`.
 
 use prost::Message;
 use serde_json::{Value, json};
@@ -37,7 +38,7 @@ struct LocalizedMessage {
     message: String,
 }
 
-/// A status with the same code and message, and with this cause in its details.
+/// Returns a copy of `status` whose details contain `cause`.
 pub(super) fn with_cause(status: &Status, cause: String) -> Status {
     let value = Some(LocalizedMessage { locale: LOCALE.into(), message: cause });
     let details = vec![Detail { type_url: TYPE_URL.into(), value }];
@@ -50,7 +51,7 @@ pub(crate) fn cause(status: &Status) -> Option<String> {
     Some(RpcStatus::decode(status.details()).ok()?.details.pop()?.value?.message)
 }
 
-/// The field `details` of an error in JSON, if the status has any.
+/// Returns the `details` field for the JSON form of an error, or `None` if the status has no cause.
 pub(crate) fn to_json(status: &Status) -> Option<Value> {
     Some(json!([{"@type": TYPE_URL, "locale": LOCALE, "message": cause(status)?}]))
 }

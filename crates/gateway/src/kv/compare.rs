@@ -25,7 +25,8 @@ fn predicate(compare: &Compare) -> Predicate<Bytes> {
         CompareResult::NotEqual => Comparison::Different,
     };
 
-    // As in etcd, an operand whose type doesn't match the target is treated as 0 or as empty.
+    // As in etcd, a mismatched operand is treated as 0 or as empty. An example is a version as the
+    // operand of a lease comparison.
     let number = match (compare.target(), &compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(number)))
         | (CompareTarget::Create, Some(TargetUnion::CreateRevision(number)))
@@ -54,8 +55,8 @@ fn predicate(compare: &Compare) -> Predicate<Bytes> {
     }
 }
 
-/// Returns the predicate for a comparison with a negative operand, which is less than every version
-/// and revision.
+/// Returns the predicate for a comparison with a negative operand. Every version and revision is
+/// greater than such an operand, so the result is the same for all keys.
 fn compare_with_negative(comparison: Comparison) -> Predicate<Bytes> {
     match comparison {
         Comparison::Different | Comparison::Greater => ALWAYS,
@@ -63,9 +64,10 @@ fn compare_with_negative(comparison: Comparison) -> Predicate<Bytes> {
     }
 }
 
-/// Returns the predicate that compares a key's revision with `number`, which is in etcd's
-/// numbering. A missing key has revision 0 in both etcd and Synod. All other revisions are one
-/// higher in etcd's numbering, so no key has revision 1 there.
+/// Returns the predicate that compares a key's revision with `number`, which is an etcd revision.
+///
+/// Synod's revision 1 is etcd's revision 2, and so on. But a missing key has revision 0 in both
+/// systems. So no key has etcd's revision 1, and comparisons with 1 are special cases.
 fn compare_revision(
     comparison: Comparison,
     number: i64,

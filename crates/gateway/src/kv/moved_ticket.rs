@@ -1,10 +1,13 @@
-//! Logs a warning when etcd's `ResumeElection` removes a leader's key from the election's queue.
+//! Logs a warning about a write that may give an election two leaders.
 //!
-//! A candidate's key, or *ticket*, is named `NAME/LEASE`, and is attached to that lease. With a new
-//! session, `ResumeElection` attaches the key to a different lease. Unless `LEASE` looks like a
-//! generated lease ID, Synod then treats the key as ordinary data, and may elect a second leader.
-//! The gateway still allows the write, because elections that run entirely in etcd's client library
-//! count every key under the prefix, and so remain correct.
+//! Each candidate has a key, or *ticket*, in the election's queue. The key is named `NAME/LEASE`,
+//! and is attached to that lease. If a leader resumes with a new lease, through etcd's
+//! `ResumeElection`, its next Proclaim attaches the key to the new lease. Synod still counts the
+//! key as a ticket if `LEASE` looks like a generated lease ID. Otherwise the key drops out of the
+//! queue, and Synod may elect a second leader.
+//!
+//! The gateway still allows the write, because the election may run entirely in etcd's client
+//! library. That library counts every key under `NAME/`, so such an election remains correct.
 
 use synod_client::{KeyRange, Record};
 use synod_operator::text::{escape, excerpt};
@@ -16,8 +19,9 @@ use crate::api::etcdserverpb::{PutRequest, TxnRequest};
 use crate::context::CallContext;
 use crate::convert::parse_lease_id;
 
-/// Returns the transaction's put, if the transaction has the form of a Proclaim and the put's lease
-/// differs from the lease in the key's name.
+/// Returns the transaction's put if it may be such a write. The transaction must look like a
+/// Proclaim, which compares a key's create revision and then puts that key. The put's lease must
+/// also differ from the lease in the key's name.
 #[inline]
 pub(super) fn suspect(txn: &TxnRequest) -> Option<&PutRequest> {
     let ([guard], [only]) = (&txn.compare[..], &txn.success[..]) else { return None };

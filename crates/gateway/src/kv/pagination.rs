@@ -4,8 +4,9 @@
 //! are read at the same revision (rule D14: a list shows the keys at one moment). Only the last
 //! page has a header, `more` and `count`.
 //!
-//! Kubernetes doesn't read a stream beyond the last key, so that key must be on the last page. The
-//! pager therefore looks one key ahead before it ends a full page.
+//! Kubernetes stops reading a stream once it has the last key. It would miss a last page without
+//! keys, so the last key must be on the last page. The pager therefore ends a full page only after
+//! it has seen that another key follows.
 
 use std::sync::Arc;
 
@@ -29,8 +30,8 @@ use crate::membership::Membership;
 
 /// The size at which a page is full.
 pub(crate) const PAGE_BYTES: Cap<usize> = Cap::size(1 << 20, 100..=220);
-/// The number of keys in the first message of etcd's RangeStream. The number doubles after each
-/// message that is smaller than [`SMALL_CHUNK_BYTES`].
+/// The number of keys in the first message of etcd's RangeStream. Whenever a message is smaller
+/// than [`SMALL_CHUNK_BYTES`], the next message may have twice as many keys.
 const FIRST_CHUNK_KEYS: usize = 10;
 const SMALL_CHUNK_BYTES: usize = 3 << 18;
 /// The memory that an entry needs in addition to its key and value.
@@ -68,7 +69,8 @@ pub(crate) struct RangeCursor {
     total: Option<u64>,
     /// How many more keys the limit allows.
     remaining: u64,
-    /// The maximum number of keys in the next page, if each page is a message of a RangeStream.
+    /// For a RangeStream, the maximum number of keys in the next page. `None` if only a page's size
+    /// in bytes is limited.
     chunk_keys: Option<usize>,
     /// The maximum size of one reply from a learner.
     reply_bytes: usize,
@@ -81,8 +83,8 @@ impl RangeCursor {
         RangeCursor { header, ..RangeCursor::of_keys(ctx, &ctx.client, keys, request) }
     }
 
-    /// A cursor that reads `keys` through `client`. It uses the options of `request`, but not its
-    /// key range.
+    /// A cursor that reads `keys` through `client`. The key range in `request` is ignored, and only
+    /// its options are used.
     pub(crate) fn of_keys(ctx: &CallContext, client: &Client, keys: KeyRange, request: RangeRequest) -> Self {
         let remaining = if request.limit > 0 { request.limit.cast_unsigned() } else { u64::MAX };
         let (client, counts, membership) =
@@ -104,8 +106,8 @@ impl RangeCursor {
         }
     }
 
-    /// Makes the pages end where etcd would end the messages of a RangeStream. A page still ends
-    /// earlier if it is full.
+    /// Makes each page end where etcd would end a message of a RangeStream, or earlier if the page
+    /// reaches `PAGE_BYTES`.
     pub(crate) fn cut_for_stream(&mut self) {
         self.chunk_keys = Some(FIRST_CHUNK_KEYS);
     }
@@ -119,8 +121,11 @@ impl RangeCursor {
         &self.request
     }
 
-    /// Prepares the cursor for the passes of a sorted read. The passes apply the limit themselves,
-    /// and they need the values if the range is sorted by value.
+    /// Prepares the cursor to feed a sort, which needs more data than the request asks for:
+    ///
+    /// - The sort applies the limit itself, so the cursor reads the whole range. If the limit
+    ///   applies before sorting, the cursor reads only one key beyond the limit.
+    /// - A sort by value needs the values, even with `keys_only`.
     pub(crate) fn widen_for_sorting(&mut self) {
         self.remaining =
             if limits_before_sorting(&self.request) { self.remaining.saturating_add(1) } else { u64::MAX };
@@ -149,7 +154,8 @@ impl RangeCursor {
     /// Fetches the record of a key that an earlier scan found in the range, at the same revision.
     pub(crate) async fn fetch(&self, key: Bytes) -> Result<KeyValue, EtcdError> {
         let found = self.list(KeyRange::one(key)).next().await?;
-        // The key can be missing at the same revision only if the cluster was restored meanwhile.
+        // The earlier scan saw the key at this revision. So the key can be missing only if the
+        // cluster was restored from a backup meanwhile.
         found.map(key_value).ok_or(EtcdError::Compacted)
     }
 
@@ -168,9 +174,10 @@ impl RangeCursor {
             u64::MAX
         });
 
-        // With filters or sorting, only some of the keys are needed, and a selection lets the
-        // learner omit the others. Otherwise all records are kept, so they can share the memory of
-        // the learner's reply instead of being copied.
+        // A plain read keeps all records, so they can point into the learner's reply instead of
+        // being copied. A filtered or sorted read needs only some records. It sends its filters,
+        // order and limit to the learner as a *selection*, so that the learner can omit the other
+        // records.
         let list = if is_limited && is_key_order(&self.request) {
             list.sharing_frames()
         } else if self.request.count_only || limits_before_sorting(&self.request) {
@@ -196,15 +203,16 @@ impl KeyOrderPager {
         &self.list
     }
 
-    /// Sets the response header, which was read concurrently with the page `first`. If `first` is
-    /// also the last page, this updates its header.
+    /// Sets the header for the last page. This is for a read that fetched its header concurrently
+    /// with its `first` page. If `first` is already the last page, its header is replaced too.
     pub(crate) fn set_header(&mut self, header: ResponseHeader, first: &mut RangeResponse) {
         let revision = header.revision.max(self.cursor.header.revision);
         self.cursor.header = ResponseHeader { revision, ..header };
         first.header = first.header.and(Some(self.cursor.header));
     }
 
-    /// Returns a keeper, which makes the learner retain the list's revision while no page is read.
+    /// Returns a keeper, which sends keep-alives to the learner. The learner then retains the
+    /// list's revision even during a long pause between two pages.
     pub(crate) fn keeper(&self) -> ListKeeper {
         ListKeeper::new(self.cursor.membership.cluster(), &self.list)
     }
@@ -226,8 +234,9 @@ impl KeyOrderPager {
     /// Reads the next page. Don't call this function again after it has returned a page with a
     /// header.
     ///
-    /// The first call charges `share` for the first page and for the buffers of all later pages, so
-    /// later pages never fail for lack of memory.
+    /// `share` is the response's part of the gateway's memory budget. The first call charges it for
+    /// the first page and for the buffers of all later pages, so later pages never fail for lack of
+    /// memory.
     pub(crate) async fn next(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         if self.cursor.last.is_some() {
             return self.read_page(None).await;
@@ -255,9 +264,10 @@ impl KeyOrderPager {
             let page = self.read_page(share.as_deref_mut()).await;
             let is_behind = match (parse_revision(start.request.revision), &page) {
                 (None, Ok(_)) => self.cursor.request.revision < etcd_revision(mark),
+                // The revision may exist, although this learner hasn't reached it yet. For example,
                 // etcd's STM (software transactional memory) reads at a revision that another
-                // member has just reported, so the revision may exist although this learner lacks
-                // it.
+                // member has just reported. Retry if the mark or a quorum read shows that the
+                // revision exists.
                 (Some(wanted), Err(EtcdError::Future)) => {
                     wanted <= mark || confirm_revision(&start.client, start.membership.poller(), wanted).await
                 }
@@ -300,9 +310,9 @@ impl KeyOrderPager {
                 share.add_buffer(memory_bytes(&kv))?;
             }
 
-            // A sorted read can omit the values only after its first page. If the learner is
-            // skipping keys, that page might never fill up, and the learner would read every value
-            // in the range. So end the page early.
+            // A sorted read fetches its first page with the values, and can do without values only
+            // on later pages. If the learner is omitting records, the first page might never fill
+            // up, and the learner would read every value in the range. So end the first page early.
             let ends_early_for_sort =
                 is_first_page_of_sort && bytes > 0 && self.list.skipped() > 0 && !self.list.has_last_page();
             let cursor = &mut self.cursor;
@@ -336,12 +346,13 @@ impl KeyOrderPager {
         cursor.request.revision = etcd_revision(revision);
         cursor.header.revision = cursor.header.revision.max(cursor.request.revision);
 
-        // Counting starts a new list, which would fail once the revision is compacted. So if the
-        // read may end at its limit, count the range right after the first page.
+        // A response that ends at its limit must still report the number of keys in the whole
+        // range. Counting them is a new read, which fails once the revision is compacted. So count
+        // as early as possible, right after the first page.
         let has_limit = cursor.request.limit > 0 && cursor.remaining <= i64::MAX.cast_unsigned();
         if cursor.total.is_none() && (page.more || (lookahead.is_some() && has_limit)) {
-            // Keys that the learner has skipped may be before or after the cursor, so the cursor's
-            // count can't be used then.
+            // If the learner has omitted records, it is unknown how many of them precede the
+            // cursor. Count the whole range then, instead of only its unread part.
             cursor.total = Some(if list.skipped() > 0 {
                 cursor.count_keys(cursor.keys.clone()).await?
             } else {

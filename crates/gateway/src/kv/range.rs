@@ -1,6 +1,12 @@
 //! Serves the Range and RangeStream RPCs, which read one key or a range of keys. Unless the request
 //! sets `serializable`, a read is linearizable (rule S10: it sees every write that was acknowledged
 //! before it began).
+//!
+//! A response counts against two memory limits:
+//!
+//! - Its `Share` is its part of the *response budget*, a limit for all tenants together.
+//! - Its `Reservation` is its part of its tenant's *memory quota*. A response that doesn't fit into
+//!   the quota needs one of the tenant's few *overdraft permits*.
 
 use bytes::Bytes;
 use futures::future::join;
@@ -27,18 +33,20 @@ use crate::limits::response_budget::Share;
 
 /// Maximum bytes of keys and values in a response that is collected in memory.
 const MAX_BYTES: usize = 512 << 20;
-/// The number of pages that are buffered before a response is treated as long.
+/// A response is *long* if it has more pages than this. A shorter response is buffered completely
+/// before it is sent.
 const BUFFERED_PAGES: Cap<usize> = Cap::size(8, 1..=2);
-/// The number of additional pages that a long unary response buffers, as long as its tenant's
-/// memory quota allows.
+/// The number of further pages that a long Range response buffers if memory allows. Buffered pages
+/// don't have to be read twice (see `long_response`).
 const OPTIONAL_PAGES: Cap<usize> = Cap::size(24, 0..=2);
 /// The size of the parts in which a long response is encoded. A part is small enough to stay in the
 /// CPU cache.
 const PART_BYTES: Cap<usize> = Cap::size(256 << 10, 100..=220);
-/// The maximum number of times that a read of the current revision restarts because of compactions.
+/// How many times a read restarts at a newer revision, if compactions keep removing the revision
+/// that it is reading.
 const MAX_RESTARTS: usize = 32;
-/// A sorted read whose limit is at most this number starts without an overdraft permit (see
-/// `limits::memory_quota`).
+/// A sorted read whose limit is at most this number needs little memory, so it doesn't wait for an
+/// overdraft permit before it starts.
 const SMALL_SORT_KEYS: Cap<i64> = Cap::size(16, 1..=2);
 
 /// Reads the remaining pages of a range, in the order that the request specifies.
@@ -64,8 +72,8 @@ impl RangePager {
         }
     }
 
-    /// Reads the next page of a range that is collected in memory, and charges the page to `share`
-    /// as a result.
+    /// Reads the next page of a range whose pages all stay in memory, and adds the page's size to
+    /// the results in `share`.
     pub(crate) async fn next_result(&mut self, share: &mut Share) -> Result<RangeResponse, EtcdError> {
         let page = self.next(Some(share)).await?;
         if page.header.is_some() {
@@ -84,8 +92,8 @@ impl RangePager {
     }
 
     /// Returns a stream of the remaining pages. The stream survives a compaction even if the client
-    /// reads slowly, because a `ListKeeper` makes the learner retain the revision. A sorted pager
-    /// already has its own keeper.
+    /// reads slowly, because a `ListKeeper` makes the learner retain the revision. Only a pager in
+    /// key order needs a new keeper here, since a sorted pager has its own.
     pub(crate) fn stream(self) -> impl Stream<Item = Result<RangeResponse, Status>> {
         let keeper = self.in_key_order().map(KeyOrderPager::keeper);
         stream::try_unfold(Some((self, keeper)), |rest| async {
@@ -116,16 +124,17 @@ impl CallContext {
     ) -> Result<RangeResponse, EtcdError> {
         validate_range(&request)?;
 
-        // A get always fetches the value, so use a get only if the response needs the whole record.
+        // A get of a single key always fetches the value, so use it only if the response needs the
+        // whole record.
         if request.range_end.is_empty() && parse_revision(request.revision).is_none() && !is_partial(&request)
         {
             let key = request.key.clone();
             let mark = request.serializable.then(|| self.membership.poller().high_water().get());
             let ReadResult { record, revision } =
                 self.client.record(key.clone(), read_consistency(&request)).await?.value;
-            // The learner may be behind a revision that this gateway has already reported (the
-            // high-water mark). In that case, fall back to a paginated read, which waits for the
-            // learner to catch up.
+            // A serializable read must not be older than `mark`, the highest revision that this
+            // gateway has reported. If the learner is behind that revision, fall back to a
+            // paginated read, which waits for the learner to catch up.
             if mark.is_none_or(|mark| revision >= mark) {
                 let found = record.map(|record| KeyValue { key, record });
                 let mut response = build_range_response(&request, found.into_iter().map(key_value).collect());
@@ -138,7 +147,8 @@ impl CallContext {
         Box::pin(self.collect_range(&request, share)).await
     }
 
-    /// Reads a range and its header concurrently, so that both share one quorum read.
+    /// Reads a range's pages and its response header concurrently, so that both share one quorum
+    /// read.
     async fn collect_range(
         &self,
         request: &RangeRequest,
@@ -174,9 +184,11 @@ impl CallContext {
         Ok(RangePager::new(self.cursor(request).await?))
     }
 
-    /// Starts a paginated read, and returns its first page along with the pager. A linearizable
-    /// read of an older revision in key order fetches the first page and the header concurrently,
-    /// so that both share one quorum read.
+    /// Starts a paginated read, and returns its first page along with the pager.
+    ///
+    /// A linearizable read of an older revision needs a quorum read for its header, and another for
+    /// its first page. If the range is in key order, both run concurrently and share one quorum
+    /// read.
     async fn first_page(
         &self,
         request: RangeRequest,
@@ -201,15 +213,15 @@ impl CallContext {
         Ok(RangeCursor::new(self, request, header))
     }
 
-    /// Returns the preliminary header of a range. Unless the request names a revision, the pages
-    /// supply the header's revision later.
+    /// Returns the response header of a range. If the request is for the current revision, the
+    /// header's revision is only a placeholder, which is replaced when the first page arrives.
     async fn range_header(&self, request: &RangeRequest) -> Result<ResponseHeader, EtcdError> {
         if key_range(&request.key, &request.range_end).is_empty() {
             // The cluster checks no permissions for an empty range, so check authentication here.
             self.check_login(read_consistency(request)).await?;
         }
 
-        // The header of a historical read reports the current revision.
+        // Even for a read of an older revision, the header reports the current revision.
         let revision = if request.revision > 0 {
             self.revision(read_consistency(request)).await?
         } else {
@@ -226,8 +238,8 @@ impl CallContext {
         share: &mut Share,
     ) -> Result<(RangeResponse, Option<RangePager>, Reservation), EtcdError> {
         let mut reservation = self.limiter.empty_reservation();
-        // A sorted read allocates its memory before it returns the first page, so it needs the
-        // overdraft permit in advance.
+        // A sorted read uses its memory before it returns the first page. Reserving memory
+        // afterwards would be too late, so the read waits for an overdraft permit in advance.
         let mut needs_overdraft =
             !is_key_order(&request) && !(1..=SMALL_SORT_KEYS.get()).contains(&request.limit);
         let mut restarts = 0..MAX_RESTARTS;
@@ -255,7 +267,9 @@ impl CallContext {
         }
     }
 
-    /// Buffers the first pages. Returns `None` if the tenant's memory quota doesn't allow that.
+    /// Buffers the first pages, and returns them with a pager for the rest, if there is a rest.
+    /// Returns `None` if the pages exceed the tenant's memory quota and no overdraft permit is
+    /// free.
     async fn buffer_range(
         &self,
         request: RangeRequest,
@@ -344,8 +358,8 @@ impl CallContext {
             }
             self.limiter.take_turn(PAGE_BYTES.get()).await;
             let mut page = rest.next(None).await?;
-            // The page is kept even if it doesn't fit. The first pages were charged at twice their
-            // size, which covers this excess.
+            // Keep the page even if it doesn't fit into the quota. `buffer_range` has reserved
+            // twice the size of the first pages, and that surplus covers this page.
             let fits = reservation.grow_refetchable(page.kvs.iter().map(memory_bytes).sum());
             buffered.kvs.append(&mut page.kvs);
             buffered = RangeResponse { kvs: buffered.kvs, ..page };
@@ -408,8 +422,8 @@ impl CallContext {
     }
 }
 
-/// Splits a page into parts that concatenate to the same response, so that each part is encoded
-/// only when it is sent.
+/// Splits a page into smaller messages, so that each is encoded only when it is sent. Protobuf
+/// merges concatenated messages, so the client decodes the parts as the original page.
 pub(crate) fn split_page(mut page: RangeResponse) -> impl Iterator<Item = RangeResponse> {
     let mut kvs = std::mem::take(&mut page.kvs).into_iter();
     std::iter::from_fn(move || {

@@ -40,8 +40,8 @@ pub(crate) fn matches_filters(request: &RangeRequest, kv: &KeyValue) -> bool {
         && within(kv.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
-/// Whether the limit is applied in key order, before the keys are sorted by the request's sort
-/// target. As in etcd, this is the case if the request has no sort order and no revision filter.
+/// Whether the limit picks the first keys in key order, so that only those keys are sorted. etcd
+/// does this if a request has a limit, but no sort order and no revision filter.
 pub(crate) fn limits_before_sorting(request: &RangeRequest) -> bool {
     request.limit > 0 && request.sort_order() == SortOrder::None && !is_filtered(request)
 }
@@ -54,8 +54,8 @@ pub(crate) fn validate_range(request: &RangeRequest) -> Result<(), EtcdError> {
     if is_known { Ok(()) } else { Err(EtcdError::invalid("invalid sort option")) }
 }
 
-/// Builds the response to a request by applying its filters, order and limit to `kvs`, which are
-/// the keys of its range in key order.
+/// Builds the response to `request` by applying its filters, sort order and limit to `kvs`. `kvs`
+/// must be the records of the request's range, in key order.
 pub(crate) fn build_range_response(request: &RangeRequest, mut kvs: Vec<KeyValue>) -> RangeResponse {
     let count = to_i64(kvs.len() as u64);
     if request.count_only {
@@ -78,12 +78,13 @@ pub(crate) fn build_range_response(request: &RangeRequest, mut kvs: Vec<KeyValue
     RangeResponse { header: None, kvs, more, count }
 }
 
-/// Returns a request for the candidates from which [`build_range_response`] selects the response.
+/// Returns a request for the *candidates*: the stored records that may end up in the response to
+/// `request`. [`build_range_response`] makes the final choice.
 ///
-/// A transaction's puts may replace up to `overwritten` of the candidates, and may add other keys.
-/// The limit therefore grows by `overwritten`, and by one more key that shows whether there are
-/// more. For example, a limit of 10 with 3 puts becomes 14. The candidates include their values if
-/// the request sorts by value.
+/// A read in a transaction also sees that transaction's earlier puts, which may replace up to
+/// `overwritten` candidates. The limit therefore grows by `overwritten`, and by one more key that
+/// shows whether there are more. For example, a limit of 10 with 3 puts becomes 14. The candidates
+/// include their values if the request sorts by value.
 pub(crate) fn candidates_request(request: &RangeRequest, overwritten: usize) -> RangeRequest {
     RangeRequest {
         limit: if request.limit > 0 {
@@ -107,7 +108,9 @@ pub(crate) fn is_partial(request: &RangeRequest) -> bool {
     is_limited || request.count_only || request.keys_only || is_filtered(request)
 }
 
-/// Returns the selection that lets a learner send only the records of [`candidates_request`].
+/// Returns the request's filters, order and limit as a *selection*, which is a hint for the
+/// learner. With this hint, the learner may send only the records of [`candidates_request`], and
+/// omit the others.
 pub(crate) fn selection(request: &RangeRequest) -> Selection {
     if request.count_only {
         return Selection { limit: 0, ..Selection::ALL };

@@ -21,14 +21,16 @@ pub(crate) const MAX_CONCURRENT_READS: usize = 16;
 /// A range with at most this limit is probably short.
 const MAX_SHORT_LIMIT: i64 = 64;
 
-/// The responses to the next ranges, or `None` for a range that wasn't read ahead. Each response
-/// holds a share of the response budget (rule I14: memory stays within its limits).
+/// The responses to the transaction's next ranges, with `None` for a range that wasn't read ahead.
+/// Each response comes with a `Share`, which counts its memory against the gateway's budget (rule
+/// I14: memory stays within its limits).
 #[derive(Default)]
 pub(crate) struct ReadAhead(VecDeque<Option<(RangeResponse, Share)>>);
 
 impl ReadAhead {
-    /// Returns the response to the first of `ranges`, if that range could be read ahead. The next
-    /// call must pass `ranges` without its first element.
+    /// Returns the response to the first of `ranges`, or `None` if that range must be read in the
+    /// usual way. `ranges` are the ranges that are still unread, so each call must pass one range
+    /// fewer than the previous call.
     pub(crate) async fn next(
         &mut self,
         ctx: &CallContext,
@@ -65,7 +67,8 @@ async fn read_if_short(
 
     match RangeCursor::of_keys(ctx, client, keys, range.clone()).pager().next(None).await {
         Ok(page) if page.header.is_some() => Ok(Some((page, share))),
-        // A second attempt would double the time until the client learns of the outage.
+        // Report an outage now. Reading again in the usual way would make the client wait for a
+        // second timeout.
         Err(error) if error.is_outage() => Err(error),
         Ok(_) | Err(_) => Ok(None),
     }

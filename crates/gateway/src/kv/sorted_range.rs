@@ -1,15 +1,20 @@
 //! Reads a range in an order other than ascending by key, in bounded memory. The algorithm is a
 //! multi-pass top-k selection.
 //!
-//! Learners return keys only in key order. Each pass therefore scans the whole range at the same
-//! revision, and collects in a heap the next unsent entries in sort order, as many as fit. If their
-//! values don't fit, or if the limit selects only a few keys of a long range, the pass keeps only
-//! the keys. Each value is then fetched when its page is sent.
+//! Learners return keys only in key order. Each *pass* therefore scans the whole range at the same
+//! revision. It collects the next entries in sort order in a heap, as many as fit into
+//! `PASS_BYTES`. Those entries are sent before the next pass begins.
 //!
-//! A new list can't start at a compacted revision (rule D9: discarded revisions are refused), but a
-//! list in progress can continue. So the pager keeps the first page, and each pass continues the
-//! same list from there. If a compaction prevents fetching the values separately, further passes
-//! read the entries with their values.
+//! A pass leaves out the values if they don't fit, or if the limit selects only a few keys of a
+//! long range. Each value is then fetched separately, just before its page is sent.
+//!
+//! The revision may be compacted meanwhile. A learner refuses a new read at a compacted revision
+//! (rule D9), but lets a list that is already in progress continue. This has two consequences:
+//!
+//! - The pager keeps the first page of the list. Each pass continues the list from that page,
+//!   instead of starting a new list.
+//! - Fetching a value separately is a new read. If it fails because of a compaction, later passes
+//!   keep the values.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -63,8 +68,9 @@ impl Scan {
         if let Some(share) = share
             && first.header.is_none()
         {
-            // The response budget allows for an encoded copy of each charged byte. The heap has no
-            // such copy, so only half of its size is charged.
+            // `share` is the response's part of the gateway's memory budget. That budget assumes
+            // that each charged byte also has an encoded copy. The heap has no such copy, so charge
+            // only half of its size.
             share.add_buffer(PASS_BYTES.get() / 2)?;
         }
 
@@ -81,12 +87,12 @@ pub(crate) struct SortedPager {
     /// The starting point of each pass. `None` before the first pass.
     scan: Option<Arc<Scan>>,
     keys_only: bool,
-    /// How many more keys the limit allows later passes to select.
+    /// The request's limit, minus the number of entries that the passes have selected so far.
     remaining: usize,
-    /// The unsent entries of the last pass.
+    /// The entries that the latest pass has selected, and that haven't been sent yet.
     buffered: std::vec::IntoIter<Ranked>,
-    /// The first entry in sort order that the last pass left out. The next pass starts with this
-    /// entry.
+    /// The entry with which the next pass starts. Of the entries that the latest pass left out,
+    /// this one sorts first.
     next: Option<Ranked>,
     /// Whether the request wants values, but the buffered entries don't have them.
     lacks_values: bool,
@@ -143,8 +149,8 @@ impl SortedPager {
         Ok(RangeResponse { kvs, more, ..self.summary.clone() })
     }
 
-    /// Removes one page of entries from the buffer. An entry whose value has yet to be fetched is
-    /// assumed to be as large as the largest entry so far.
+    /// Removes one page of entries from the buffer. If the values haven't been fetched yet, their
+    /// sizes are unknown, so each entry is assumed to be as large as the largest so far.
     fn take_page(&mut self) -> Vec<KeyValue> {
         let (mut kvs, mut bytes) = (Vec::new(), 0);
         while bytes < PAGE_BYTES.get()
@@ -184,16 +190,18 @@ impl SortedPager {
         let mut bytes = 0;
         self.summary = scan.first.clone();
         loop {
-            // Start at the end of the page that sorts first. Most of the other entries are then
-            // rejected without being copied.
+            // If the page's last entry sorts before its first, go through the page backwards. The
+            // entries that sort first then tend to come first, so most of the others are rejected
+            // without being copied.
             if matches!(&self.summary.kvs[..], [front, .., back] if order.compare(back, front).is_lt()) {
                 self.summary.kvs.reverse();
             }
             for kv in std::mem::take(&mut self.summary.kvs) {
                 self.max_entry_bytes = self.max_entry_bytes.max(memory_bytes(&kv));
 
-                // Skip the entries that earlier passes have selected, and the entries that sort
-                // after an entry that was already left out.
+                // Skip an entry that sorts before `first`, because an earlier pass has selected it.
+                // Also skip an entry that sorts after `self.next`, because it belongs to a later
+                // pass.
                 let mut candidate = Ranked(if self.lacks_values { without_value(kv) } else { kv }, order);
                 if Some(&candidate) < first.as_ref()
                     || self.next.as_ref().is_some_and(|next| candidate > *next)
@@ -201,7 +209,8 @@ impl SortedPager {
                     continue;
                 }
 
-                // Without a copy, each key would keep alive the whole message in which it arrived.
+                // The key and the value are slices of a learner's reply. Copy them, so that the
+                // heap doesn't keep that whole reply in memory.
                 (candidate.0.key, candidate.0.value) =
                     (candidate.0.key.to_vec().into(), candidate.0.value.to_vec().into());
                 bytes += memory_bytes(&candidate.0);
@@ -214,8 +223,8 @@ impl SortedPager {
                     bytes = best.iter().map(|candidate| memory_bytes(&candidate.0)).sum();
                 }
 
-                // Evict the entries that sort last, until the heap is within its memory and the
-                // limit.
+                // Evict the entries that sort last, until the heap respects both `PASS_BYTES` and
+                // the request's limit.
                 while (bytes > PASS_BYTES.get() && best.len() > 1) || best.len() > self.remaining {
                     self.next = best.pop().inspect(|worst| bytes -= memory_bytes(&worst.0));
                 }

@@ -1,11 +1,15 @@
-//! Serves the Txn RPC. It turns an etcd transaction into a plan, runs the plan, and finds etcd's
-//! error if the cluster rejects the plan.
+//! Serves the Txn RPC. This module translates an etcd transaction into a `Plan`, and runs the plan.
+//! If the cluster rejects the plan, the module works out which error etcd would return.
 //!
-//! Synod's transactions can't read older revisions, and their puts can't keep a key's current value
-//! or lease. So the gateway prefetches historical reads, and the records of puts with
-//! `ignore_value` or `ignore_lease`. It then adds *guards*, which are conditions that the kept
-//! values and leases haven't changed. If a guard fails, the gateway retries the transaction. This
-//! is optimistic concurrency control.
+//! Synod's transactions lack two of etcd's features, so the gateway *prefetches* data for them:
+//!
+//! - They can't read older revisions. The gateway does these *historical* reads in advance.
+//! - Their puts can't *keep* a key's current value or lease, as `ignore_value` and `ignore_lease`
+//!   do. The gateway reads the key's record in advance, and writes the same value or lease again.
+//!
+//! A prefetched record may change before the transaction runs. So the gateway adds *guards*, which
+//! are conditions that the kept values and leases haven't changed. If a guard fails, the gateway
+//! retries the transaction. This is optimistic concurrency control.
 
 use std::vec::IntoIter;
 
@@ -38,19 +42,22 @@ use crate::kv::txn_replay::TxnOutcome;
 use crate::kv::txn_validation::validate_txn;
 use crate::limits::response_budget::Share;
 
-/// Maximum number of attempts of a transaction whose keys other clients keep changing.
+/// The maximum number of attempts to run a transaction, if other clients keep changing its keys.
 const MAX_ATTEMPTS: usize = 1_000;
-/// Attempts after which an unexplained refusal is no longer blamed on concurrent changes.
+/// How many times a transaction is retried if the cluster refuses it and `explain_refusal` finds no
+/// cause. Concurrent writes can hide the cause, but are unlikely to do so every time.
 const UNEXPLAINED_REFUSALS: usize = 3;
-/// No cluster accepts a transaction that keeps so many bytes of values, so no more are read.
+/// Prefetching stops with an error once the kept values exceed this size, because no cluster would
+/// accept such a transaction.
 const MAX_KEPT_BYTES: usize = 2 * MAX_VALUE_BYTES as usize;
 
-/// What must be read before a transaction can be planned.
+/// The data that was read in advance for one operation.
 enum Prefetched {
     Historical(RangeResponse),
     /// The current record for a put that keeps its value or lease.
     Current(Record),
-    /// The error with which the operation must fail, and any key that the transaction may change.
+    /// The operation must fail with this error. The second field is one arbitrary key that the
+    /// transaction may change, which `Operation::Refused` needs to abort the transaction.
     Refused(EtcdError, Option<Bytes>),
 }
 
@@ -58,25 +65,30 @@ enum Prefetched {
 #[derive(Default)]
 struct Guards {
     unchanged: Vec<Condition<Bytes>>,
-    /// These spare the right to a lease that a put keeps. They count against the limits of a
-    /// transaction, so they are added only after a denial.
+    /// Conditions of the form "the key has this lease". With such a condition, the cluster lets a
+    /// put keep its key's lease even if the user has no permission on that lease. The conditions
+    /// count against the transaction's limits, so they are added only after the cluster has denied
+    /// permission.
     leases: Vec<Condition<Bytes>>,
     /// The size of the values that puts keep, which the transaction has to write again.
     kept_bytes: usize,
 }
 
 impl Guards {
-    /// Guards what `put` keeps of its key's record.
+    /// Adds the guards for the value or lease that `put` keeps. `record` is the prefetched record
+    /// of the put's key.
     fn add(&mut self, put: &PutRequest, record: Option<&Record>, form: Form) {
         let on_key = |test| Condition { keys: KeyRange::one(put.key.clone()), test };
         let lease = record.and_then(|record| record.lease);
         self.kept_bytes += record.map_or(0, |record| record.value.len());
 
-        // Concurrent puts that keep the lease don't conflict with each other.
+        // If only the lease is kept, guard the lease instead of the key's revision. Concurrent puts
+        // that keep the same lease then don't force each other to retry.
         if record.is_some() && !put.ignore_value && form == Form::Cheapest {
             self.unchanged.push(on_key(Predicate::Lease(Comparison::Equal, lease)));
             if lease.is_none() {
-                // A deleted key has no lease either.
+                // A deleted key would also pass the check for "no lease", so check that the key
+                // still exists.
                 self.unchanged.push(on_key(Predicate::Version(Comparison::Greater, 0)));
             }
             return;
@@ -97,13 +109,14 @@ impl Guards {
 enum Form {
     /// With extra steps and conditions that save work.
     Cheapest,
-    /// Without those extras, for a retry after they may have made the transaction exceed a limit of
-    /// the cluster.
+    /// Without those extras. This form is tried if the cluster rejects the `Cheapest` form as too
+    /// large, because the extras may be the cause.
     Shortest,
 }
 
 impl CallContext {
-    /// Runs a transaction. Afterwards, `share` accounts for the memory of its results.
+    /// Runs a transaction. `share` is the response's part of the gateway's memory budget, and is
+    /// charged for the results.
     pub(crate) async fn txn(&self, request: TxnRequest, share: &mut Share) -> Result<TxnResponse, EtcdError> {
         validate_txn(&request, self.membership.settings().max_txn_ops)?;
 
@@ -133,8 +146,8 @@ impl CallContext {
     /// Plans and runs a valid transaction. If this fails with [`EtcdError::OverBudget`], the
     /// transaction has had no effect.
     ///
-    /// `as_reads` is the consistency with which to evaluate the transaction by reads instead of
-    /// through the log.
+    /// If `as_reads` is set, the transaction is read-only, and the gateway evaluates it with reads
+    /// of that consistency. Otherwise the transaction goes through the log.
     async fn run_txn(
         &self,
         request: &TxnRequest,
@@ -158,8 +171,9 @@ impl CallContext {
                 plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
             }
 
-            // A linearizable transaction is retried through the log, because a compaction may have
-            // removed the history that the reads need.
+            // A linearizable transaction is evaluated by reads only in its first attempt. That
+            // attempt may have failed because a compaction removed the revision that it was
+            // reading, so retries go through the log.
             let outcome = match as_reads.filter(|_| attempt == 0 || is_serializable) {
                 Some(consistency) => Box::pin(self.evaluate(&plan, consistency, share)).await?,
                 None => match self.commit(&plan, &mut form, attempt >= UNEXPLAINED_REFUSALS, share).await {
@@ -167,7 +181,8 @@ impl CallContext {
                         was_denied = true;
                         None
                     }
-                    // The request itself is within the limit, so the client can't see the cause.
+                    // The request itself is within the size limit, so the kept values have made it
+                    // too large. The client couldn't guess that, so name the cause.
                     Err(EtcdError::Other(status))
                         if is_too_large(&status)
                             && kept_bytes > 0
@@ -197,8 +212,11 @@ impl CallContext {
     }
 
     /// Runs a plan through the cluster's log. Returns `None` if the plan had no effect and must run
-    /// again. With `is_last`, a refusal that can't be explained is returned instead of being
-    /// retried.
+    /// again.
+    ///
+    /// If the plan reaches an operation that must fail, the cluster refuses it with `DuplicateKey`
+    /// (see `Operation::Refused`). `explain_refusal` then finds the real error. If it finds none,
+    /// the plan must run again, or with `is_last` the refusal itself is returned.
     async fn commit(
         &self,
         plan: &Plan,
@@ -221,11 +239,12 @@ impl CallContext {
             ))) => {
                 match Box::pin(self.explain_refusal(plan)).await? {
                     Some(error) => Err(error),
-                    // No operation explains the refusal, so the transaction both puts and deletes a
-                    // key. etcd allows that in nested transactions, but Synod doesn't.
+                    // Repeated attempts have found no failing operation, so the duplicate is real:
+                    // the transaction both puts and deletes a key. etcd allows that in nested
+                    // transactions, but Synod doesn't.
                     None if is_last => Err(refusal.into()),
-                    // Concurrent changes may have made `explain_refusal` examine a different
-                    // branch, so try again.
+                    // Keys may have changed since the refusal, so that `explain_refusal` has
+                    // examined different branches. Try again.
                     None => Ok(None),
                 }
             }
@@ -252,8 +271,9 @@ impl CallContext {
         Ok(())
     }
 
-    /// Finds the error of the first failing operation in the branches that would run. As in etcd,
-    /// the error of a put takes precedence over the error of a range.
+    /// Finds out why the cluster has refused `plan`. Asks the cluster which branches would run now,
+    /// and returns the error of the first failing operation in those branches. As in etcd, the
+    /// error of a put takes precedence over the error of a range.
     async fn explain_refusal(&self, plan: &Plan) -> Result<Option<EtcdError>, EtcdError> {
         let probe = self.client.txn(plan.branch_probe()).await?.value;
         let mut path = probe.seen.map(|seen| seen.steps).unwrap_or_default().into_iter();
@@ -350,8 +370,8 @@ impl CallContext {
         Ok((prefetched, guards))
     }
 
-    /// For each put that keeps its lease but not its value, reads the key's record without the
-    /// value.
+    /// Reads the current lease for each put that has `ignore_lease` but not `ignore_value`. Returns
+    /// the records of those keys without their values.
     async fn read_kept_leases(&self, operations: &[&Request]) -> Result<Vec<Option<Record>>, EtcdError> {
         let keys = Vec::from_iter(operations.iter().filter_map(|operation| match operation {
             Request::RequestPut(put) if put.ignore_lease && !put.ignore_value => {
@@ -370,8 +390,8 @@ impl CallContext {
     }
 }
 
-/// Yields an item for each operation of both branches: its request if the operation is a range, and
-/// otherwise `None`.
+/// Yields one item for each operation of both branches: `Some` for a range, and `None` for any
+/// other operation.
 fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
     request.success.iter().chain(&request.failure).map(|operation| match &operation.request {
         Some(Request::RequestRange(range)) => Some(range),
@@ -379,12 +399,14 @@ fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
     })
 }
 
-/// Returns the consistency with which to serve a transaction by reads, or `None` if the transaction
-/// should go through the log.
+/// Decides whether to evaluate a transaction by reads. Returns the consistency of those reads, or
+/// `None` if the transaction should go through the log.
 ///
-/// Only a transaction whose operations are all ranges can be served by reads. As in etcd, it is
-/// serializable if all its ranges are. For a linearizable transaction, the log is faster, unless a
-/// range needs only some of its keys or none of its values.
+/// - A transaction with any operation other than a range goes through the log.
+/// - If all its ranges are serializable, the transaction is serializable too, as in etcd. It uses
+///   stale reads.
+/// - Otherwise it uses linearizable reads if a range of several keys has a limit, `count_only` or
+///   `keys_only`. In all other cases, the log is faster.
 fn read_only_consistency(request: &TxnRequest) -> Option<Consistency> {
     let (mut is_serializable, mut is_partial) = (None, false);
     for range in ranges(request) {
@@ -408,7 +430,7 @@ fn operations(request: &TxnRequest) -> Vec<&Request> {
     found
 }
 
-/// Returns any key that the transaction may change, or `None` if it changes no keys.
+/// Returns one arbitrary key that the transaction may change, or `None` if it changes no keys.
 fn changed_key(request: &TxnRequest) -> Option<Bytes> {
     operations(request).into_iter().find_map(|operation| match operation {
         Request::RequestPut(put) => Some(put.key.clone()),

@@ -1,10 +1,12 @@
 //! A fast path for a transaction that consists only of a few gets. It needs no slot in the log.
 //!
 //! The gets are sent in one message, so a learner nearly always answers them from the same state.
-//! Each reply includes its revision. If all revisions are equal, the replies form one snapshot,
-//! which is as fresh as each single get (rule S10: a read sees every write that was acknowledged
-//! before it began). A get always fetches the whole value, so this path is used only if the
-//! response needs all the values.
+//! Each reply includes its revision. If all revisions are equal, the replies show one consistent
+//! state, as a transaction must. That state is as fresh as each single get (rule S10: a read sees
+//! every write that was acknowledged before it began).
+//!
+//! A get always fetches the whole value, so this path is used only if the response needs all the
+//! values.
 
 use futures::future::try_join_all;
 use prost::Message;
@@ -19,8 +21,8 @@ use crate::error::EtcdError;
 use crate::kv::range_options::is_filtered;
 use crate::limits::response_budget::Share;
 
-/// The maximum number of gets. It is small because their values can be charged to the memory limits
-/// only after they have arrived.
+/// The maximum number of gets. Their values are counted against the memory limits only after they
+/// have arrived, so many concurrent gets could overshoot those limits.
 const MAX_GETS: usize = 16;
 
 /// Returns the operation's request, if the operation reads the value of a single key.
@@ -40,8 +42,11 @@ pub(crate) fn only_gets(TxnRequest { compare, success, failure }: &TxnRequest) -
 
 impl CallContext {
     /// Serves a transaction that consists of `gets`. Returns `None` if the transaction must run in
-    /// the usual way, because the replies have different revisions, exceed the memory limits, or
-    /// include an error other than an outage.
+    /// the usual way, for one of these reasons:
+    ///
+    /// - The replies have different revisions.
+    /// - The replies exceed the memory limits.
+    /// - A get has failed with an error other than an outage.
     pub(crate) async fn txn_by_gets(
         &self,
         gets: Vec<&RangeRequest>,
@@ -68,7 +73,7 @@ impl CallContext {
             return Ok(None);
         }
 
-        // The header of a nested response contains only the revision.
+        // The responses of the individual operations have headers that contain only the revision.
         let nested = header.map(|it| ResponseHeader { revision: it.revision, ..ResponseHeader::default() });
         let responses = replies.into_iter().map(|(range, _)| ResponseOp {
             response: Some(Response::ResponseRange(RangeResponse { header: nested, ..range })),

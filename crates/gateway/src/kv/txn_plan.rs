@@ -1,9 +1,9 @@
 //! Translates an etcd transaction into a Synod transaction, and the results back into etcd's
 //! responses.
 //!
-//! The intermediate form is a `Plan`: etcd's request, with the data filled in that had to be read
-//! in advance. etcd's operations have more options than Synod's steps, so some operations become
-//! several steps. For example, a put with `prev_kv` becomes a read and a put.
+//! The intermediate form is a `Plan`. It is etcd's request, together with any data that the gateway
+//! had to read in advance. etcd's operations have more options than Synod's steps, so some
+//! operations become several steps. For example, a put with `prev_kv` becomes a read and a put.
 
 use std::vec::IntoIter;
 
@@ -31,10 +31,12 @@ pub(crate) struct Plan {
 }
 
 pub(crate) enum Operation {
-    /// A read at the current revision. The optional selection is sent as an extra step, and lets
-    /// the learner omit the records that the response doesn't need.
+    /// A read at the current revision. The optional *selection* holds the request's filters, order
+    /// and limit. It is encoded as an extra step after the read step. The learner applies it to
+    /// that read step, and omits the records that the response doesn't need.
     Range(RangeRequest, Option<Selection>),
-    /// A read at an older revision. It was prefetched, since history doesn't change.
+    /// A read at an older revision, with its response. History doesn't change, so the gateway has
+    /// done this read in advance.
     Historical(RangeResponse),
     Put {
         key: Bytes,
@@ -48,12 +50,13 @@ pub(crate) enum Operation {
         with_previous: bool,
     },
     Txn(Plan),
-    /// An operation that is known to fail. The whole transaction fails if it reaches this
-    /// operation.
+    /// An operation that is already known to fail, such as a read of a compacted revision. The
+    /// whole transaction fails if it reaches this operation.
     Refused {
         is_put: bool,
         error: EtcdError,
-        /// Any key that the transaction may change, or `None` if the transaction changes no keys.
+        /// One arbitrary key that the transaction may change, or `None` if it changes no keys.
+        /// `push_steps` uses this key to make the cluster abort the transaction.
         key: Option<Bytes>,
     },
 }
@@ -120,9 +123,10 @@ impl Operation {
                 steps.push(Step::Do(Action::Delete(keys.clone())));
             }
             Operation::Txn(inner) => steps.push(Step::Txn(inner.to_txn())),
-            // Putting the same key twice makes the cluster reject the whole transaction if it
-            // reaches these steps. A read-only transaction has no writes to prevent, and its user
-            // may lack write permission, so it gets no such steps.
+            // The transaction must abort if it reaches this operation. To force that, put `key`
+            // twice: the cluster rejects a transaction that does so. A read-only transaction has no
+            // `key`, and gets no puts. It has no writes to abort, and its user may lack write
+            // permission.
             Operation::Refused { key, .. } => {
                 steps.extend(key.iter().chain(key).map(|key| Step::Do(Action::put(key.clone(), ""))));
             }
@@ -199,7 +203,8 @@ impl ResponseBuilder {
         })
     }
 
-    /// Returns the header of a nested response, which contains only the revision.
+    /// Returns the header for the response of a single operation. Such a header contains only the
+    /// revision.
     fn header(&self) -> Option<ResponseHeader> {
         let revision = etcd_revision(self.before) + i64::from(self.has_changed);
         Some(ResponseHeader { revision, ..ResponseHeader::default() })

@@ -1,11 +1,15 @@
-//! Evaluates a transaction in the gateway, by reading keys at one revision. Each range is read with
-//! its own limit and options.
+//! Computes a transaction's results in the gateway, by reading keys at one revision. Such a
+//! *replay* writes nothing to the cluster. It has two uses:
 //!
-//! Such a *replay* has two uses. It serves a read-only transaction without a slot in the log. It
-//! also reconstructs the results of a committed transaction, if they were too large for one reply
-//! or if the learner that had them has failed. Every learner knows whether the conditions
-//! succeeded, and the revision of the changes. The other results follow from the MVCC history at
-//! the previous revision, which any learner can serve.
+//! - It serves a read-only transaction without a slot in the log. Each range is read with its own
+//!   limit and options.
+//! - It reconstructs the results of a committed transaction, if they were too large for one reply
+//!   or if the learner that had them has failed. Every learner knows whether the conditions
+//!   succeeded, and the revision of the changes. The other results follow from the keys at the
+//!   previous revision, which any learner can read from its history.
+//!
+//! The results count against two memory limits: the *response budget* of all tenants together,
+//! through a `Share`, and the tenant's own memory quota, `held_bytes`.
 
 use std::collections::BTreeMap;
 
@@ -39,16 +43,17 @@ pub(crate) struct TxnOutcome {
 }
 
 impl CallContext {
-    /// Returns the outcome of a plan that the cluster has executed. Returns `None` if the plan must
-    /// run again, because it had no effect and its results couldn't be recovered.
+    /// Returns the outcome of a plan that the cluster has executed. If the cluster's reply lacks
+    /// the results, a replay recovers them. Returns `None` if the plan changed nothing and the
+    /// replay has failed, so that the plan must run again.
     pub(crate) async fn outcome(
         &self,
         plan: &Plan,
         Committed { held: succeeded, revision, seen }: Committed,
         share: &mut Share,
     ) -> Result<Option<TxnOutcome>, EtcdError> {
-        // Results that don't fit into the response budget are dropped, and are then read again as
-        // if they were lost.
+        // Use the results in the reply if they fit into the response budget. Otherwise drop them,
+        // and continue as if the reply had none.
         let prefetched_bytes = share.result_bytes();
         if let Some(results) = seen.filter(|results| share.add_result(read_bytes(&results.steps)).is_ok()) {
             let after = results.revision;
@@ -61,15 +66,17 @@ impl CallContext {
         // page.
         share.rewind(prefetched_bytes);
         if share.add_buffer(self.streamed_list_bytes()).is_err() {
-            // After a timeout the replay still runs, since small results need no budget.
+            // If the wait times out, replay anyway. The results may be so small that they are
+            // exempt from the budget.
             let _ = share.wait_to_retry(prefetched_bytes).await;
         }
 
         share.rewind(prefetched_bytes);
         match revision {
             Some(revision) => Box::pin(self.reconstruct(plan, succeeded, revision, share)).await.map(Some),
-            // The plan changed nothing. If that is still true at the current revision, a read-only
-            // evaluation is enough.
+            // The plan changed nothing, so the reply has no revision at which to replay it.
+            // Evaluate it at the current revision instead. That is valid if the plan changes
+            // nothing there either.
             None => Box::pin(self.evaluate(plan, Consistency::Linearizable, share)).await,
         }
     }
@@ -95,8 +102,8 @@ impl CallContext {
                 share,
             );
             match replay.run(plan, Some(succeeded)).await {
-                // The history lacks the keys of a large range delete until the learner has counted
-                // them, so try again.
+                // After a large range delete, the learner adds the deleted keys to its history in
+                // the background. It answers `Busy` until it has finished, so try again.
                 Err(EtcdError::Busy) => {}
                 Err(EtcdError::OverBudget) => {
                     let waited = share.wait_to_retry(prefetched_bytes).await;
@@ -106,8 +113,9 @@ impl CallContext {
                 Err(EtcdError::ResponseTooLarge { .. }) => {
                     return Err(taken_effect_error(revision, "are too large for this server's memory"));
                 }
-                // Don't report a timeout here. Clients would retry the request, and write again
-                // each time.
+                // Unlike the errors in the last arm, this error isn't reported as a timeout.
+                // Clients would retry the request, and each retry would write again and fail in the
+                // same way.
                 Err(EtcdError::MemoryQuota) => {
                     return Err(taken_effect_error(revision, "are too large for held_bytes"));
                 }
@@ -118,8 +126,8 @@ impl CallContext {
                     ));
                 }
                 outcome @ (Ok(_) | Err(EtcdError::Internal(_))) => return outcome,
-                // The transaction has taken effect, so don't return an error that implies
-                // otherwise. A timeout means that the outcome is unknown.
+                // The transaction has taken effect, but most errors would suggest that it hasn't.
+                // Report a timeout, which tells the client only that the outcome is unknown.
                 Err(_) => return Err(EtcdError::TimedOut),
             }
         }
@@ -144,7 +152,8 @@ impl CallContext {
             ) => Err(error),
             Err(EtcdError::Compacted | EtcdError::Future) => Ok(None),
             Err(error) if consistency == Consistency::Stale => Err(error),
-            // If the error persists, the next attempt reports it.
+            // The transaction is retried through the log. If the error persists, that attempt
+            // reports it.
             Err(_) => Ok(None),
         }
     }
@@ -221,11 +230,12 @@ impl<'a> Replay<'a> {
                     steps.push(Executed::Range(self.read(&keys, range).await?));
                 }
                 Operation::Historical(_) => {}
-                // The transaction changes no keys, and fails at this operation. The remaining
-                // operations don't matter.
+                // This operation fails, so the remaining operations don't matter. The transaction
+                // has no writes, so its results so far are valid, and `ResponseBuilder` reports the
+                // error.
                 Operation::Refused { key: None, .. } => break,
-                // The cluster would reject the duplicate puts that stand for this operation. The
-                // next attempt determines which error to report.
+                // This operation fails in a transaction that has writes, so abandon the replay. The
+                // next attempt goes through the log, and determines which error the client gets.
                 Operation::Refused { key: Some(_), error, .. } => return Err(error.clone()),
                 Operation::Put { key, value, lease, with_previous } => {
                     if *with_previous {
@@ -314,14 +324,18 @@ impl<'a> Replay<'a> {
         Ok(true)
     }
 
-    /// Reads `keys` with the options of `request`, as the operations so far have left them. The
-    /// response is selected from the keys that were put, and from the best candidates of each part
-    /// of the range that wasn't deleted.
+    /// Reads `keys` with the options of `request`. The read sees the puts and deletes that have
+    /// been replayed so far.
+    ///
+    /// The response is chosen from two sources: the keys that were put, and the stored keys in the
+    /// parts of the range that weren't deleted. From each such part, only the keys that could end
+    /// up in the response are fetched.
     async fn read(&mut self, keys: &KeyRange, request: &RangeRequest) -> Result<RangeResponse, EtcdError> {
         let puts =
             try_join_all(self.put.keys().filter(|key| keys.contains(key)).map(|key| self.put_record(key)));
         let mut kvs = puts.await?;
-        // Count only the keys that the puts have created. The pages below count the other keys.
+        // Of the keys that were put, count only the new keys. The overwritten keys are stored
+        // already, so the pages below count them.
         let mut count = to_i64(kvs.iter().filter(|kv| kv.version == 1).count() as u64);
 
         // Without writes there is nothing to merge, so the pages are the response.
@@ -371,7 +385,8 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// The parts of `keys` outside the `deleted` ranges, which are sorted by their first keys.
+/// Returns the parts of `keys` that lie outside the `deleted` ranges. `deleted` must be sorted by
+/// first key.
 fn undeleted_parts(keys: &KeyRange, deleted: &[&KeyRange]) -> Vec<KeyRange> {
     let mut parts = Vec::new();
     let mut first = Some(keys.first.clone());

@@ -81,8 +81,8 @@ fn write_set(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, DeletedRange
             return Err(duplicate_key());
         }
 
-        // Merge the smaller set into the larger one. Otherwise each level of nesting would insert
-        // all keys again.
+        // Merge the smaller set into the larger one. Otherwise the keys of a deeply nested
+        // transaction would be inserted again at each level of nesting.
         for mut branch in [then, otherwise] {
             if branch.0.len() + branch.1.0.len() > put.len() + deleted.0.len() {
                 (branch, (put, deleted)) = ((put, deleted), branch);

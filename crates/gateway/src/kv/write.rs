@@ -26,8 +26,9 @@ impl CallContext {
 
         let lease_id = parse_lease_id(request.lease);
         let result = Box::pin(self.single_op_txn(Request::RequestPut(request), share)).await;
-        // For a single put, etcd reports a missing lease before a missing key. In a transaction, it
-        // checks the key first.
+        // If both the key and the lease are missing, etcd reports the lease for a single put, but
+        // the key for a put in a transaction. This put has run as a transaction, so check the lease
+        // now.
         if let (Err(EtcdError::KeyNotFound), Some(id)) = (&result, lease_id) {
             self.client.granted(id).await?.ok_or_else(EtcdError::no_lease)?;
         }
@@ -62,8 +63,8 @@ impl CallContext {
         Ok((header, response.ok_or_else(|| EtcdError::internal("an operation has no response"))?))
     }
 
-    /// Compacts the MVCC history before a revision. Compaction is optional in Synod, because each
-    /// learner keeps only a limited history, by default ten minutes.
+    /// Compacts the MVCC history before a revision. Unlike etcd, Synod doesn't depend on this RPC,
+    /// because each learner discards old history by itself, by default after ten minutes.
     pub(crate) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, EtcdError> {
         self.check_subject().await?;
         if request.revision < 0 {
@@ -72,9 +73,10 @@ impl CallContext {
         }
 
         let revision = parse_revision(request.revision).unwrap_or_default();
-        // The write's receipt reports whether the revision was already compacted. If no receipt
-        // arrives, as with a learner of release 0.1.1, this read before the write provides the
-        // answer.
+        // Compacting an already compacted revision must fail. The learner normally reports that
+        // case in a *receipt*, an extra message that precedes the write's reply. But there may be
+        // no receipt, for example from a learner of release 0.1.1. As a fallback, first try to read
+        // the preceding revision, which fails if that revision is compacted.
         let before = Revision(revision.0.saturating_sub(1));
         let read = self.admin_client.list(KeyRange::none()).at(before).with(Consistency::Stale).next().await;
         let (outcome, receipt) = self.client.write_with_receipt(Operation::Compact { revision }).await?;

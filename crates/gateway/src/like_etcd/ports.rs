@@ -21,7 +21,7 @@ use crate::server::http2::max_calls;
 use crate::server::rules::{IDLE_TIMEOUT, PortPlan, PortRules, SubjectCounts};
 use crate::settings::Settings;
 
-/// The minimum interval between two pings in gRPC.
+/// gRPC's minimum for the interval between two keep-alive pings.
 const MIN_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// etcd's default for `--grpc-keepalive-timeout`.
 const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
@@ -96,7 +96,7 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
     Ok(ports)
 }
 
-/// Returns the rules that all ports share, and warnings about invalid flag values.
+/// Returns the settings that all ports have in common, and warnings about invalid flag values.
 pub(super) fn rules(flags: &Flags) -> (PortRules, Vec<String>) {
     let mut warnings = Vec::new();
     let ping_interval = flags.grpc_keepalive_interval.or_warn(&mut warnings);
@@ -152,11 +152,12 @@ pub(super) fn settings(flags: &Flags) -> Result<Settings> {
     })
 }
 
-/// Returns the token configuration that `--auth-token` specifies. Logs a warning if `jwt` has no
-/// usable private key.
+/// Returns the token configuration that `--auth-token` specifies. Logs a warning if the flag
+/// selects `jwt` without a usable private key.
 ///
-/// Clients treat tokens as opaque, so the gateway doesn't issue real JWTs. It uses the key file
-/// only as a secret from which it derives its signing key.
+/// Clients treat tokens as opaque, so the gateway doesn't issue real JWTs. It uses the private key
+/// file only as a secret from which it derives its own signing key. That key is called *lasting*,
+/// because it survives a restart of all members.
 pub(super) fn tokens(flags: &Flags) -> TokenConfig {
     let AuthToken::Jwt { key_file, has_public_key, .. } = &flags.auth_token else {
         return TokenConfig::default();

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes};
 const PAGE_SIZE: usize = 4_096;
 /// The size of a page's header.
 const PAGE_HEADER_BYTES: usize = 16;
-/// The size of an *element*, which describes one entry of a page.
+/// The size of an *element*, the fixed-size header of one entry in a page.
 const ELEMENT_BYTES: usize = 16;
 /// Size of a meta page's body, without its checksum.
 const META_BYTES: usize = 56;
@@ -22,7 +22,7 @@ const FREELIST_PAGE: u16 = 0x10;
 const BUCKET_FLAG: u32 = 0x01;
 /// The number of pages in the file's *head*: two meta pages, and an empty freelist.
 const HEAD_PAGES: usize = 3;
-/// The maximum number of bytes that are allocated in advance for the next pages.
+/// The maximum capacity with which `take` allocates the next in-memory buffer.
 const MAX_SPARE_BYTES: usize = 384 << 10;
 
 /// A key and its value.
@@ -53,7 +53,8 @@ impl PageWriter {
     /// Removes and returns the pages that were written since the last call.
     pub(crate) fn take(&mut self) -> Bytes {
         self.taken_bytes += self.buffer.len() as u64;
-        // Allocate a quarter more than last time, because growing the buffer would copy it.
+        // Give the next buffer a quarter more capacity than this one has used, so that it rarely
+        // has to grow and be copied.
         let next = Vec::with_capacity((self.buffer.len() / 4 * 5).min(MAX_SPARE_BYTES));
         std::mem::replace(&mut self.buffer, next).into()
     }
@@ -69,7 +70,7 @@ impl PageWriter {
     }
 
     /// Completes the file by writing the root bucket, which lists the name and the root page of
-    /// each bucket. Returns the file's head, which must precede all other pages.
+    /// each bucket. Returns the file's head, which the caller must place before all other pages.
     pub(crate) fn finish(&mut self, mut buckets: Vec<(&'static str, u64)>) -> Bytes {
         buckets.sort_unstable();
         let entry = |(name, root): (&'static str, u64)| {
@@ -115,8 +116,8 @@ impl PageWriter {
         let out = &mut self.buffer;
         out.extend(page_header(number, kind, nodes.len(), pages - 1));
 
-        // The offset from an element to its key and value. The keys and values follow all the
-        // elements.
+        // Each element stores the distance from itself to its key and value. The keys and values
+        // follow all the elements.
         let mut offset = nodes.len() * ELEMENT_BYTES;
         for &Node { key_bytes, value_bytes, child } in nodes {
             if kind == LEAF_PAGE {
@@ -170,11 +171,12 @@ struct Level {
 }
 
 impl Level {
-    /// Returns the number of nodes for the next page, or `None` unless the level has at least four
-    /// nodes and needs more than `min_bytes`.
+    /// Returns how many nodes to write as the next page. Returns `None` if the level has fewer than
+    /// four nodes, or if they fit into `min_bytes`.
     ///
-    /// A page takes as many nodes as fit, but it takes at least two and leaves at least two. The
-    /// reason is that bbolt panics when it rebalances below a branch page that has only one child.
+    /// A page takes as many nodes as fit. But it takes at least two, and leaves at least two for
+    /// the following page. Otherwise a branch page could have only one child, and bbolt would panic
+    /// when it rebalances that child.
     fn next_page_nodes(&self, min_bytes: usize) -> Option<usize> {
         if self.nodes.len() < 4 || PAGE_HEADER_BYTES + self.bytes <= min_bytes {
             return None;
@@ -197,8 +199,8 @@ pub(crate) struct TreeWriter {
 }
 
 impl TreeWriter {
-    /// Appends an entry, whose key must be greater than all earlier keys. `write` must append the
-    /// entry's value, of `value_bytes` bytes, to the given buffer.
+    /// Appends an entry, whose key must be greater than all earlier keys. `write` receives a
+    /// buffer, and must append the entry's value to it. The value must be `value_bytes` long.
     pub(crate) fn push_with(
         &mut self,
         pages: &mut PageWriter,

@@ -1,9 +1,11 @@
 //! Serves etcd's MoveLeader RPC.
 //!
-//! The request's target is a gateway, but in Synod only proposers can lead. So leadership is
-//! transferred to the proposer in the target's server. If the target is a separate gateway,
-//! leadership goes to a proposer on the same host, and the target becomes the member that all
-//! gateways report as the leader.
+//! The request's target is a member in etcd's sense, that is, a gateway. But in Synod only
+//! proposers can lead. So leadership is transferred to the proposer in the target's server. If the
+//! target is a standalone gateway, leadership goes to a proposer on the same host, if there is one.
+//!
+//! The target is also recorded in the cluster. If the leading proposer has no gateway in its own
+//! server, all gateways report the target as the leader, as long as the target is serving.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,8 +23,9 @@ use crate::settings::address;
 
 /// The timeout of a leadership transfer if the disks are fast.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of times that a transfer waits for a quorum's disks: for the open slots, for Phase 1,
-/// and for the new leader's first slot.
+/// A transfer waits this many times for the disks of a quorum: to finish the old leader's pending
+/// slots, for Phase 1, and for the new leader's first slot. Slow disks extend the timeout
+/// accordingly.
 const QUORUM_REPLIES: u32 = 3;
 
 impl CallContext {
@@ -58,8 +61,8 @@ impl CallContext {
             candidates.retain(|proposer| !members.contains_key(proposer));
         }
 
-        // While another member's proposer leads, that member is reported as the leader. The request
-        // can then succeed only if leadership can move.
+        // No proposer can take over for the target. If the current leader is in another member's
+        // server, that member would still be reported as the leader, so the request must fail.
         if candidates.is_empty() && leader.is_some_and(|leader| members.contains_key(&leader)) {
             return Err(bad_target());
         }

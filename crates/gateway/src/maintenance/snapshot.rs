@@ -6,18 +6,21 @@
 //! cluster. Such a member may be the last survivor, so it still provides a file, but marks the file
 //! as stale.
 //!
-//! The file is streamed, so its size is unlimited. Its head is sent first, but refers to its last
-//! pages. A first pass therefore computes the layout from the keys and the sizes of their values,
-//! and only the second pass reads the values. Both passes continue the same list, which survives a
-//! compaction. Reading from the learner, writing pages and computing the checksum overlap, as the
-//! stages of a pipeline.
+//! The file is streamed, so its size is unlimited. Its *head* (bbolt's meta pages) must be sent
+//! first, but contains the numbers of the last pages. The keys are therefore read in two passes.
+//! The first pass computes the layout from the keys and the sizes of their values, and the second
+//! pass reads the values. Both passes continue the same list at the learner, because a list in
+//! progress survives a compaction. Reading, writing pages and computing the checksum overlap, as
+//! the stages of a pipeline.
 //!
-//! etcd stores its records in the order of the revisions that wrote them, but it reads a key's
-//! revisions from the record itself. The file is marked as compacted, so a record's position
-//! matters only to a watch, which learns from it whether the key changed at the last revision. All
-//! other records are stored under the previous revision in key order, so nothing has to be sorted.
-//! For example, in a snapshot at revision 900, a key that was last modified at revision 17 is
-//! stored under revision 899.
+//! etcd files each record under the revision that wrote it, but learners return the records in key
+//! order. To avoid sorting, this module files all older records under the snapshot's revision minus
+//! one. For example, in a snapshot at revision 900, a key that was last modified at revision 17 is
+//! filed under 899. Only the records of revision 900 are filed under 900.
+//!
+//! This is safe because etcd takes a key's revisions from the record itself. Only a watch depends
+//! on where a record is filed. The file is marked as compacted at 900, so a watch can only ask
+//! which keys changed at 900.
 
 mod checksum;
 mod contents;
@@ -78,8 +81,8 @@ pub(crate) async fn snapshot(
 async fn check_root(ctx: &CallContext) -> Result<Consistency, EtcdError> {
     let is_cut_off = || ctx.membership.poller().is_cut_off_for(CUT_OFF_TIME);
     let cut_off = async {
-        // First give the quorum read some time, because it can succeed even if no proposer is
-        // running.
+        // Wait before the first check, so that the quorum read in `ctx.check_root` gets a chance.
+        // That read can succeed even if no proposer is running.
         sleep(POLL_INTERVAL).await;
         while !is_cut_off() {
             sleep(POLL_INTERVAL / 4).await;
@@ -102,8 +105,9 @@ async fn check_root(ctx: &CallContext) -> Result<Consistency, EtcdError> {
 /// The remaining pages of a list, which are fetched in the background.
 type ListPages = ReadAhead<Result<VecDeque<KeyValue>, CallError>>;
 
-/// Starts reading a list in the background. The keeper follows the pages that were fetched rather
-/// than those that were sent, because the list continues from there after a client has stalled.
+/// Starts reading a list in the background. The `keeper` sends keep-alives for the list while the
+/// client is stalled. It tracks the last page that was fetched, not the last page that was sent,
+/// because the list will continue from there.
 fn read_list(list: List, keeper: Option<ListKeeper>) -> ListPages {
     ReadAhead::new(stream::try_unfold((list, keeper), |(mut list, keeper)| async move {
         let page = list.next_page().await?;
@@ -114,7 +118,7 @@ fn read_list(list: List, keeper: Option<ListKeeper>) -> ListPages {
     }))
 }
 
-/// One pass over the keys, which produces the pages that follow the file's head.
+/// One pass over the keys. It produces the pages of the file that follow the head.
 struct Pass {
     contents: Arc<Contents>,
     /// The unprocessed records of the current page of the list.
@@ -125,8 +129,9 @@ struct Pass {
     tree: TreeWriter,
     /// The number of records in the tree.
     count: i64,
-    /// The encoded records that the last revision wrote, which go at the end of the tree. They come
-    /// from a single transaction, so their size is bounded.
+    /// The encoded records that were written at the snapshot's own revision. They are held back
+    /// because they belong at the end of the tree. They come from a single transaction, so their
+    /// size is bounded.
     latest_records: Vec<Bytes>,
     /// The file's head, once all pages are written.
     head: Option<Bytes>,
@@ -205,7 +210,8 @@ struct Download {
     checksum: Option<Checksum>,
     /// The number of bytes of the file that haven't been sent yet, excluding the checksum.
     remaining_bytes: u64,
-    /// The reservation and the share account for all buffers of the download.
+    /// Together with `_share`, this keeps the download's buffers counted against the tenant's
+    /// memory quota and the gateway's response budget.
     _reservation: DownloadReservation,
     _share: Share,
 }
@@ -215,12 +221,12 @@ impl Download {
     /// revision.
     async fn begin(ctx: Arc<CallContext>, consistency: Consistency) -> Result<Download, EtcdError> {
         let mut reservation = ctx.limiter.download_reservation();
-        // A streamed list needs two pages, and a third page is read ahead. One batch is produced
-        // while another is hashed.
+        // A streamed list buffers two of the learner's replies, and the read-ahead adds a third.
+        // There are also two batches: one is produced while the other is hashed.
         let buffer_bytes = ctx.streamed_list_bytes() / 2 * 3 + 2 * BATCH_BYTES.get();
         reservation.grow(buffer_bytes).await?;
-        // `buffer_bytes` includes the encoded copies. The budget already allows for those, so
-        // charge only half.
+        // The response budget assumes that each charged byte also has an encoded copy.
+        // `buffer_bytes` already includes those copies, so charge only half.
         let mut share = Share::for_stream(&ctx.limiter, buffer_bytes / 2).await?;
 
         let Moment { state, first, list, keeper } = Moment::read(&ctx, consistency).await?;
@@ -229,7 +235,8 @@ impl Download {
         share.add_buffer(contents.memory_bytes() / 2)?;
         reservation.grow(contents.memory_bytes()).await?;
 
-        // During the first pass, the keeper stays at the position where the second pass will begin.
+        // The first pass gets no keeper. The keeper stays at the beginning of the list, so that the
+        // second pass can still start there.
         let sizes = read_list(list.needing_only_sizes(), None);
         let mut layout = Pass::new(contents.into(), first.clone(), sizes, PageWriter::dry());
         while layout.next().await?.is_some() {}
@@ -255,8 +262,9 @@ impl Download {
             None => self.pass.next().await?,
         };
 
-        // The two passes can differ only if the cluster was restored in between, so that the same
-        // revision has different contents.
+        // Check that the second pass matches the first in its head and its length. They can differ
+        // only if the cluster was restored in between, so that the same revision has different
+        // contents.
         let Some(batch) = batch else {
             if self.pass.head != self.head {
                 return Err(EtcdError::Compacted);

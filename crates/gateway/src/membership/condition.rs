@@ -1,6 +1,6 @@
-//! Derives a member's health and alarms in etcd's terms. They combine the state of the roles in the
-//! member's server with the alarms that any learner reports. Alarms aren't stored, so an alarm ends
-//! when its cause ends.
+//! Derives a member's health and alarms in etcd's terms. There are two sources: the roles in the
+//! member's own server, and the problems that any learner of the cluster reports. Alarms aren't
+//! stored, so an alarm ends when its cause ends.
 
 use futures::future::OptionFuture;
 use synod_daemon::Probes;
@@ -11,7 +11,8 @@ use crate::api::etcdserverpb::AlarmType;
 
 #[derive(Debug, Default)]
 pub(crate) struct Condition {
-    /// The reasons, other than alarms, why the cluster can't rely on this member.
+    /// Descriptions of the problems that make this member unreliable, but for which etcd has no
+    /// alarm.
     pub(crate) defects: Vec<String>,
     pub(crate) alarms: Vec<AlarmType>,
 }

@@ -1,17 +1,19 @@
-//! The high-water mark of revisions, which gives a gateway monotonic reads and read-your-writes.
+//! The *high-water mark* is the highest revision that this gateway has reported. It gives the
+//! gateway's clients monotonic reads and read-your-writes.
 //!
 //! An etcd member has a single store, so its serializable reads see every revision that it has
-//! reported, on any connection. A gateway's threads read from different learners, and one of those
-//! learners may lag. The gateway therefore accepts the result of a serializable read only if its
-//! revision has reached the mark. For example, after any thread has reported revision 9, a read
-//! that a learner answers at revision 7 is repeated.
+//! reported, on any connection. But a gateway's threads read from different learners, and one of
+//! those learners may lag. The gateway therefore accepts the result of a serializable read only if
+//! its revision has reached the mark. For example, suppose that one thread has reported revision 9.
+//! If a learner then answers another thread's read at revision 7, that read is repeated.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use synod_protocol::Revision;
 
-/// The highest revision that any thread of this gateway has reported or confirmed.
+/// The highest revision that any thread of this gateway has reported to a client, or seen in a
+/// quorum read.
 #[derive(Debug, Default)]
 pub(crate) struct HighWaterMark(AtomicU64);
 
@@ -22,8 +24,8 @@ impl HighWaterMark {
 
     #[inline]
     pub(crate) fn raise(&self, revision: Revision) {
-        // Reads seldom raise the mark. Checking with a load first keeps the cache line shared among
-        // the cores.
+        // Most reads don't raise the mark. Check with a load first, because a write would
+        // invalidate the cache line on all other cores.
         if revision > self.get() {
             self.0.fetch_max(revision.0, Relaxed);
         }
@@ -36,7 +38,8 @@ impl HighWaterMark {
     /// that case, the mark is lowered too.
     pub(crate) fn confirm(&self, before: Revision, current: Revision) {
         if current < before {
-            // If the mark was raised meanwhile, its value is newer than this read, so keep it.
+            // If another thread has raised the mark meanwhile, that value is newer than this read.
+            // The exchange then fails, and the newer value stays.
             let _ = self.0.compare_exchange(before.0, current.0, Relaxed, Relaxed);
         }
         self.raise(current);

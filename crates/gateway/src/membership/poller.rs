@@ -1,21 +1,20 @@
 //! Maintains a gateway's view of the cluster: whether there is a leader, the leader's term, which
 //! other gateways are running, and how much data is stored.
 //!
-//! The status poller of `synod-operator` requests the status of each learner and proposer once a
-//! second. With each request to a learner, it sends this gateway's *card*, which consists of the
-//! gateway's entry for the member list, a heartbeat, and the keys that sign tokens. Learners gossip
-//! each card to the other gateways. Gateways therefore don't need to reach each other, and no card
-//! is written to the log.
+//! The gateway *polls* each learner and proposer for its status once a second. Each poll of a
+//! learner carries this gateway's *card*: its entry for the member list, a heartbeat counter, and
+//! the keys that sign authentication tokens. Learners pass the cards on to the other gateways.
+//! Gateways therefore don't need to reach each other, and no card is written to the log.
 //!
 //! In addition, the gateway *probes* the cluster about once a second, with a linearizable read or
 //! an empty transaction. A probe shows whether the cluster is serving. It also raises the
 //! high-water mark, which is the revision that the gateway's serializable reads must reach.
 //!
 //! The Raft term in responses is the round of the leader's ballot plus one, because etcd's first
-//! leader has term 2. Clients such as Patroni treat a response with a lower term as stale. The term
-//! therefore rises only after a quorum read has raised the high-water mark, so that a response with
-//! the new term includes all earlier writes. In a cluster that was loaded from etcd, the terms
-//! start above that etcd's last term.
+//! leader has term 2. Clients such as Patroni judge by the term whether a response is stale, so a
+//! response with a new term must include all earlier writes. The term therefore rises only after a
+//! probe has raised the high-water mark. A cluster that was loaded from etcd or from a backup adds
+//! an offset, so that its terms continue above the old terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -46,12 +45,12 @@ use crate::util::{lock, unix_seconds};
 
 /// The interval between two polls of a process.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout of a poll or a probe, and the time for which a reply stays valid.
+/// The timeout of a poll or a probe. A reported card or leader also expires after this time.
 const POLL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The number of consecutive failed probes after which the cluster is considered to have no leader.
 /// A single probe can fail just because this process was paused.
 const FAILURE_THRESHOLD: u32 = 2;
-/// Minimum time between two discoveries of the roster, while one of its members is unreachable.
+/// The minimum time between two lookups of the roster that are caused by unreachable processes.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval between two lookups of the maximum value size. A request that exceeds the known
 /// maximum causes an immediate lookup.
@@ -66,15 +65,14 @@ const NO_TERM: u64 = 1;
 /// divides by it.
 const PAGE_BYTES: u64 = 4 << 10;
 
-/// The fields of a card that follow the `Member` message. If a gateway hangs or loses its quorum,
-/// its connections and its card may persist, but its `probes` counter stops rising.
+/// The fields of a card that follow the `Member` message. The card of a gateway that hangs or loses
+/// its quorum may persist, but its `probes` counter stops rising.
 #[derive(Message)]
 struct Heartbeat {
     /// The number of the gateway's successful probes. Earlier releases don't send this field.
     #[prost(uint64, optional, tag = "999")]
     probes: Option<u64>,
-    /// A random number that distinguishes gateways that have the same member ID because they
-    /// advertise the same URL.
+    /// A random number. It tells apart gateways that advertise one URL, and so share a member ID.
     #[prost(uint64, tag = "998")]
     instance: u64,
     /// The proposer in the gateway's server.
@@ -91,8 +89,7 @@ pub(crate) struct Card {
     pub(crate) bytes: Bytes,
     /// Whether the card's heartbeat shows that the gateway is serving.
     pub(crate) is_serving: bool,
-    /// Whether the gateway has served at some time, but its heartbeat hasn't been seen to change
-    /// recently.
+    /// Whether the gateway has served before, but no recent heartbeat from it has been seen.
     pub(crate) is_stale: bool,
     /// The gateway's random instance number, or 0 for earlier releases.
     pub(crate) instance: u64,
@@ -107,7 +104,7 @@ struct LearnerReports {
     cards: BTreeMap<Bytes, (Instant, Instant)>,
     /// The time of each learner's first report. The cards in that report may be of any age.
     first_reports: BTreeMap<NodeId, Instant>,
-    /// The operators' changes to leader placement, which include the target of the last MoveLeader.
+    /// Operators' overrides of which process should lead, such as the last MoveLeader's target.
     edits: PlacementEdits,
     /// The size of the keys and values, in bytes.
     bytes: u64,
@@ -123,13 +120,12 @@ struct LearnerReports {
     last_cluster: Option<ClusterId>,
     /// Whether any learner has reported its `Stage`: new, loading or serving.
     has_stage: bool,
-    /// The cluster that has reached the serving stage, so that its lineage is final.
+    /// The cluster's ID, once it has reached the serving stage. Its lineage is then final.
     settled: Option<ClusterId>,
-    /// The cluster that is known to have version 6 or later.
+    /// The cluster's ID, once its cluster version is known to be at least 6.
     upgraded: Option<ClusterId>,
     lineage: Option<Lineage>,
-    /// The latest time at which all running gateways are known to have had signing keys, in seconds
-    /// since 1970.
+    /// The last time, in Unix seconds, at which no gateway was too old to sign its tokens.
     all_signed_at: u64,
 }
 
@@ -143,14 +139,14 @@ impl LearnerReports {
     }
 
     /// Merges the cards that a learner has reported, and drops expired cards. Returns whether some
-    /// tokens have become invalid, because a lasting key or the last gateway without signing keys
-    /// has disappeared.
+    /// tokens have become invalid. That happens when a *lasting* key (a key derived from a key
+    /// file) is on no card any more, or when the last gateway that is too old to sign tokens is
+    /// gone.
     fn merge_cards(&mut self, learner: NodeId, cards: Vec<Bytes>) -> bool {
         let had_keyless = self.has_keyless_gateway();
         let now = Instant::now();
         if self.clusters.is_empty() {
-            // No learner was connected, so the other gateways also need time to reconnect. Keep
-            // their cards.
+            // No learner was connected. Renew the cards, to give other gateways time to reconnect.
             self.cards.values_mut().for_each(|(_, seen_at)| *seen_at = now);
         }
         self.first_reports.entry(learner).or_insert(now);
@@ -163,8 +159,8 @@ impl LearnerReports {
             return has_lost_key;
         }
 
-        // A gateway without signing keys may have started just now and not sent its card yet, so
-        // leave a margin.
+        // Backdate the time, because an old gateway without signing keys may just have started, and
+        // its card may not have arrived yet.
         self.all_signed_at = unix_seconds().saturating_sub(POLL_TIMEOUT.as_secs());
         had_keyless || has_lost_key
     }
@@ -187,24 +183,23 @@ pub(crate) struct ClusterPoller {
     extra_polls: AtomicU64,
     /// Triggers a discovery of the roster.
     roster_changed: Notify,
-    /// The cluster with the most recently discovered members.
+    /// The cluster file's contents, updated with the latest roster that was looked up.
     discovered: watch::Sender<Option<Cluster>>,
     /// When a proposer last reported that it leads.
     leader_seen_at: watch::Sender<Instant>,
     has_leader: watch::Sender<bool>,
-    /// How often a connection to a learner has broken, or tokens have ended with a card.
+    /// See the method `epoch`.
     epoch: AtomicU64,
     epoch_changed: Notify,
     keys: KeyRing,
-    /// The highest round of a leader's ballot that this cluster has reported.
+    /// The highest round in a leader's ballot that the current cluster has reported.
     round: watch::Sender<u64>,
-    /// The highest such ballot.
+    /// The ballot of the newest leader that the current cluster has reported.
     ballot: Mutex<Ballot>,
     term: AtomicU64,
-    /// See [`Lineage::base_round`].
+    /// The offset that is added to `term`. See [`Lineage::base_round`].
     base_term: AtomicU64,
-    /// Whether the cluster's lineage may still change, because the cluster is new, loading, or
-    /// unknown.
+    /// Whether `base_term` may still change, because the cluster is new, loading, or unknown.
     is_unsettled: AtomicBool,
     /// The number of times that `round` has risen.
     leader_changes: AtomicU64,
@@ -268,8 +263,8 @@ impl ClusterPoller {
         Ok(())
     }
 
-    /// Periodically looks up the maximum size of a value. A gateway that only reads large values
-    /// never receives a large request, but must reserve memory for those values too.
+    /// Periodically looks up the maximum size of a value. A large request also causes a lookup, but
+    /// a gateway that only serves reads gets none, and must still reserve memory for large values.
     async fn follow_value_limit(&self, client: &Client) {
         loop {
             sleep(LIMIT_INTERVAL).await;
@@ -300,8 +295,8 @@ impl ClusterPoller {
         self.is_unsettled.load(Ordering::Relaxed)
     }
 
-    /// Checks whether the cluster has just been loaded. Loading raises the term, and even the first
-    /// response afterwards must have the right term.
+    /// Refreshes the learners' reports, to find out whether the cluster has finished loading. A
+    /// load raises the term, and even the first response after it must have the new term.
     pub(crate) async fn settle(&self) {
         let first_report = async {
             let _heard = self.reports.subscribe().wait_for(|reports| reports.has_stage).await.is_ok();
@@ -315,15 +310,15 @@ impl ClusterPoller {
         }
     }
 
-    /// Returns the revision at which the cluster was loaded, provided that the cluster continued
-    /// from that revision without skipping any.
+    /// If the cluster was loaded from etcd or from a backup, returns the revision of that source.
+    /// Returns `None` if the cluster skipped revisions after the load.
     pub(crate) fn moved_at(&self) -> Option<Revision> {
         self.reports.borrow().lineage.filter(|it| it.base_round > 0 && it.skip == 0).map(|it| it.revision)
     }
 
-    /// Records the stage and the lineage that a learner has reported. A blank learner that belongs
-    /// to no cluster says nothing about the other learners, so its report counts only if it is the
-    /// first.
+    /// Records the stage and the lineage that a learner has reported. A learner that belongs to no
+    /// cluster knows nothing about the others, so its report counts only if there is no earlier
+    /// one.
     fn on_freshness(
         &self,
         reports: &mut LearnerReports,
@@ -351,7 +346,7 @@ impl ClusterPoller {
         self.instance
     }
 
-    /// Waits briefly for the first term, so that a restarted gateway doesn't look stale to clients.
+    /// Waits briefly until a term is known. Clients would take a response without it for stale.
     pub(crate) async fn wait_for_term(&self) {
         drop(timeout(POLL_INTERVAL, self.round.subscribe().wait_for(|round| *round > 0)).await);
     }
@@ -367,13 +362,14 @@ impl ClusterPoller {
         keys
     }
 
-    /// A number that changes whenever the cluster may have been replaced or rolled back, and when
-    /// unsigned tokens stop being valid.
+    /// A counter that rises whenever tokens must be verified again. It rises when the connection to
+    /// a learner breaks, because the cluster may have been replaced or rolled back. It also rises
+    /// when `merge_cards` finds that tokens have become invalid.
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::Relaxed)
     }
 
-    /// Waits until the epoch differs from this one.
+    /// Waits until the epoch is no longer `epoch`.
     pub(crate) async fn epoch_ended(&self, epoch: u64) {
         let changed = self.epoch_changed.notified();
         if self.epoch() == epoch {
@@ -400,8 +396,8 @@ impl ClusterPoller {
         timeout(POLL_TIMEOUT, known).await.map_err(|_| EtcdError::NoLeader)
     }
 
-    /// Whether to accept an unsigned token that was issued at the time `issued`. This requires that
-    /// gateways of a release without signing keys have been running ever since.
+    /// Whether to accept an unsigned token that was issued at the time `issued`. Only gateways of
+    /// old releases issue such tokens, so such a gateway must have been running ever since then.
     pub(crate) fn accepts_unsigned(&self, issued: u64) -> bool {
         let reports = self.reports.borrow();
         reports.has_keyless_gateway() && issued >= reports.all_signed_at
@@ -462,8 +458,8 @@ impl ClusterPoller {
             let Heartbeat { probes, instance, proposer, .. } = Heartbeat::decode(bytes.clone()).ok()?;
             let is_serving = probes.is_none_or(|probes| probes > 0 && since.elapsed() < HEARTBEAT_TIMEOUT);
 
-            // A card from a learner's first report may be old, so it doesn't prove a recent
-            // heartbeat.
+            // Each heartbeat changes the card, so `since` is normally the time of the last one. But
+            // a card in a learner's first report may be much older than that report.
             let is_news = reports.first_reports.values().all(|first| first != since);
             Some(Card {
                 bytes: bytes.clone(),
@@ -476,7 +472,7 @@ impl ClusterPoller {
         reports.cards.iter().filter_map(card).collect()
     }
 
-    /// Whether a card may look stale only because this gateway has just started.
+    /// Whether a learner's first report is so recent that running gateways may still look stale.
     pub(crate) fn awaits_heartbeats(&self) -> bool {
         self.reports.borrow().first_reports.values().any(|first| first.elapsed() < POLL_TIMEOUT)
     }
@@ -496,13 +492,13 @@ impl ClusterPoller {
         self.reports.borrow().edits.leading_gateway()
     }
 
-    /// Triggers a new discovery of the cluster's processes.
+    /// Triggers a new *discovery*, which looks up the roster and its members' addresses.
     pub(crate) fn on_roster_changed(&self) {
         self.roster_changed.notify_one();
     }
 
-    /// Triggers a new discovery, and waits briefly for its result. The rate is limited (rule A8: no
-    /// user can take all the time).
+    /// Triggers a new discovery, and waits briefly for its result. Clients can cause this, so it is
+    /// rate-limited (rule A8: no user can monopolize the cluster).
     pub(crate) async fn rediscover(&self) {
         if self.extra_polls.fetch_add(1, Ordering::Relaxed) < MAX_EXTRA_POLLS {
             let mut discovered = self.discovered.subscribe();
@@ -518,9 +514,9 @@ impl ClusterPoller {
         self.discovered.borrow().as_ref().map_or_else(|| file.clone(), |cluster| file.with_cluster(cluster))
     }
 
-    /// Returns the address at which the gateway `entry` of the cluster file is expected, given the
-    /// current members. Returns `None` if its host's roles have left the cluster, or don't show
-    /// where the gateway is.
+    /// Returns the current address of the gateway that the cluster file lists as `entry`. A gateway
+    /// is assumed to move with the roles on its host. Returns `None` if those roles have left the
+    /// cluster, or if their addresses don't determine the gateway's.
     pub(crate) fn gateway_address(&self, file: &Cluster, entry: &str) -> Option<String> {
         gateway_address(file, self.discovered.borrow().as_ref().unwrap_or(file), entry)
     }
@@ -533,8 +529,8 @@ impl ClusterPoller {
         let _ = timeout(POLL_INTERVAL, reports.changed()).await;
     }
 
-    /// Like [`ClusterPoller::refresh`], but rate-limited, because each poll wakes every polled
-    /// process (rule A8: no user can take all the time).
+    /// Like [`ClusterPoller::refresh`], but rate-limited, because each refresh wakes every polled
+    /// process (rule A8: no user can monopolize the cluster).
     pub(crate) async fn refresh_unless_busy(&self) {
         if self.extra_polls.fetch_add(1, Ordering::Relaxed) < MAX_EXTRA_POLLS {
             self.refresh().await;
@@ -590,8 +586,8 @@ impl ClusterPoller {
 
     /// Returns the timeout of a linearizable read, given its `usual` timeout on fast disks.
     pub(crate) fn read_timeout(&self, usual: Duration) -> Duration {
-        // The delay counts several times because, under load, starting a new journal segment takes
-        // six consecutive syncs.
+        // Count the delay three times, because a read may wait for several syncs in a row. For
+        // example, a busy acceptor needs six syncs to start a new journal segment.
         usual + 3 * self.disk_delay()
     }
 
@@ -605,9 +601,10 @@ impl ClusterPoller {
             let mark = self.high_water.get();
             let client = client.with_deadline(self.read_timeout(POLL_TIMEOUT));
 
-            // A read needs a quorum, but no leader, so it is enough only while a proposer reports
-            // that it leads. Otherwise there may be a leader that only the learners can reach. An
-            // empty transaction needs a leader, so it shows whether there is one.
+            // While a proposer reports that it leads, a read is enough to check the quorum.
+            // Otherwise there may still be a leader that only the learners can reach. A read
+            // succeeds even without a leader, so find out with an empty transaction, which needs
+            // one.
             let current = if self.has_recent_leader() {
                 client.record("", Consistency::Linearizable).await.map(|read| Some(read.value.revision))
             } else {
@@ -615,7 +612,7 @@ impl ClusterPoller {
             };
             if let Ok(Some(current)) = current {
                 self.high_water.confirm(mark, current);
-                // The read confirms only the round that was known when the read began.
+                // If the round has changed during this probe, leave the term to the next probe.
                 if round == *rounds.borrow() {
                     self.term.store(round + 1, Ordering::Relaxed);
                 }
@@ -643,7 +640,7 @@ impl ClusterPoller {
         *highest = ballot.max(*highest);
 
         let round = ballot.round;
-        // Like a restarted etcd member, a gateway starts with a term that may be outdated.
+        // Report the first term without a probe. It may be outdated, as after a restart of etcd.
         let _ = self.term.compare_exchange(NO_TERM, round + 1, Ordering::Relaxed, Ordering::Relaxed);
         let is_new = self.round.send_if_modified(|known| std::mem::replace(known, round.max(*known)) < round);
         self.leader_changes.fetch_add(is_new.into(), Ordering::Relaxed);
@@ -664,8 +661,8 @@ struct Polls<'a> {
 impl Polls<'_> {
     async fn poll_once(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
         let poller = self.poller;
-        // Only learners keep cards. In a server, the roles themselves report the gateway's
-        // certificate faults.
+        // Report a certificate fault only to learners, because only they keep cards. A gateway in a
+        // server doesn't report it, because the server's other roles do.
         let reports_fault = matches!(node, NodeId::Learner(_)) && self.proposer.is_none();
         let fault = reports_fault.then(|| synod_link::gateway_certificate_fault(self.cluster)).flatten();
         let heartbeat = Heartbeat {
@@ -703,7 +700,7 @@ impl Polls<'_> {
 
                 if let Some(id) = connection.cluster() {
                     reports.clusters.insert(node, id);
-                    // Another cluster counts its rounds anew.
+                    // A different cluster has its own round numbers, so forget the old cluster's.
                     if reports.last_cluster.replace(id).is_some_and(|last| last != id) {
                         poller.round.send_replace(0);
                         *lock(&poller.ballot) = Ballot::NONE;
@@ -728,8 +725,8 @@ impl Polls<'_> {
 
 impl PollHandler for Polls<'_> {
     async fn poll(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
-        // A process that belongs to no cluster yet may join a different cluster, so it must not
-        // receive this cluster's signing keys (rule S13: only the intended cluster answers).
+        // A process that belongs to no cluster yet may later join a different cluster. Don't poll
+        // it, because the card would give it this cluster's signing keys (rule S13).
         if connection.profile().is_none() && self.poller.reports.borrow().last_cluster.is_some() {
             return Err(RpcError::Closed);
         }
@@ -739,8 +736,8 @@ impl PollHandler for Polls<'_> {
             let requested = self.poller.poll_requested.subscribe();
             self.poll_once(node, connection).await?;
 
-            // A learner names its cluster only in its greeting, and may not have known the cluster
-            // then. Reconnect to find out.
+            // A learner names its cluster only in the connection's handshake. If it had no cluster
+            // then, reconnect to find out whether it has one now.
             if matches!(node, NodeId::Learner(_)) && connection.cluster().is_none() {
                 return Err(RpcError::Closed);
             }

@@ -2,14 +2,15 @@
 //! archive or disk contains them.
 //!
 //! Each gateway generates a key at startup. It lists all keys that it knows on its *card*, the
-//! record with which it registers at the learners. Learners gossip the cards, including the card of
-//! the gateway that left last. Every gateway keeps the oldest few keys that it has seen, and signs
-//! with the oldest. All gateways thus converge on one key, and a restarted gateway gets that key
-//! back. The keys are lost only when no running gateway or learner knows them.
+//! record with which it registers at the learners. Learners pass the cards on to each other and to
+//! the gateways. They also keep the card of the last gateway that has left. Every gateway keeps the
+//! oldest few keys that it has seen, and signs with the oldest. All gateways thus converge on one
+//! key, and a restarted gateway gets that key back. The keys are lost only when no running gateway
+//! or learner knows them.
 //!
 //! With etcd's `--auth-token jwt`, a gateway signs with a *lasting* key, which it derives from the
-//! operator's key file. Other gateways accept that key only while it is on a running gateway's
-//! card. Replacing the file on all members therefore revokes the tokens.
+//! operator's key file. Other gateways don't keep that key, and accept it only while it is on a
+//! running gateway's card. Replacing the file on all members therefore revokes the tokens.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,17 +22,17 @@ use sha2::{Digest, Sha256};
 
 use crate::util::lock;
 
-/// The maximum number of keys that a gateway keeps. Tokens have been signed with more than one key
-/// only if gateways started while they were partitioned from each other.
+/// The maximum number of keys that a gateway keeps. Normally all tokens are signed with one key.
+/// More keys are in use only if gateways started while they were partitioned from each other.
 const MAX_KEYS: usize = 4;
 
 /// A key consists of its creation time in microseconds, big-endian, followed by 24 random bytes.
 /// Keys therefore sort by age, oldest first.
 pub(crate) type SigningKey = [u8; 32];
 
-/// The signing keys on a card, in a field that follows etcd's `Member` message. Decoding the card
-/// as a `Member` skips this field. The field must be last, because learners recognize a card with
-/// keys by its final bytes.
+/// The signing keys on a card. This field is appended to etcd's `Member` message, and is skipped
+/// when the card is decoded as a `Member`. It must be the card's last field, because learners check
+/// a card's final bytes to see whether it has keys.
 #[derive(Message)]
 struct CardKeys {
     #[prost(bytes = "vec", repeated, tag = "1001")]
@@ -99,7 +100,7 @@ impl KeyRing {
     }
 }
 
-/// Whether this is the card of a running gateway whose release has no signing keys.
+/// Whether this card belongs to a running gateway of an old release, which has no signing keys.
 pub(crate) fn is_keyless(card: &[u8]) -> bool {
     card_keys(card).is_some_and(|keys| keys.is_empty())
 }

@@ -3,7 +3,8 @@
 //!
 //! The queue's size is limited in bytes. Responses also count against the tenant's memory quota
 //! until they are written (rule I14: memory stays within its limits). Once the quota is exhausted,
-//! a stream can queue only one response at a time, and a large response needs an [`Overdraft`].
+//! a stream can queue only one response at a time. A large response then also needs an
+//! [`Overdraft`], which is a permit to exceed the quota.
 
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, ready};
@@ -29,15 +30,15 @@ const QUEUE_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
 /// The memory that a response needs in addition to its encoded fields.
 pub(super) const RESPONSE_OVERHEAD_BYTES: usize = 512;
 
-/// A group of responses that must not be interleaved with other responses, or the error that ends
-/// the stream.
+/// One entry of the queue. It is either a group of responses that must be sent with no other
+/// response in between, or the error that ends the stream.
 type Fragments = Result<Vec<WithTail<WatchResponse>>, Status>;
 
-/// The watch or its stream has ended.
+/// The error that reports that the watch or its stream has ended.
 pub(super) struct Closed;
 
-/// A permit to exceed the memory quota with one response. A stream has at most one such permit, and
-/// a tenant has a few.
+/// A permit to exceed the memory quota with one response. A stream may hold at most one such
+/// permit, and a tenant may hold a few.
 pub(super) struct Overdraft {
     _of_stream: OwnedMutexGuard<()>,
     _of_caller: Option<OwnedSemaphorePermit>,
@@ -45,7 +46,7 @@ pub(super) struct Overdraft {
 
 /// How the memory of a response is accounted for.
 pub(super) enum Charge {
-    /// The response is small, and hasn't been charged yet.
+    /// The response is small. It is charged to the quota when it is queued.
     None,
     Reservation {
         _held: Reservation,
@@ -69,8 +70,8 @@ pub(super) struct ResponseSender {
     /// The queue's free space, with one permit per byte.
     free_bytes: Arc<Semaphore>,
     overdraft: Arc<tokio::sync::Mutex<()>>,
-    /// The time at which the connection received the batch that it is still writing, if there is
-    /// such a batch.
+    /// The time at which the connection started writing its current batch. `None` if it isn't
+    /// writing.
     writing_since: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -129,7 +130,8 @@ impl ResponseSender {
         self.send_with_tails(fragments.map(|all| all.into_iter().map(whole).collect()), charge).await
     }
 
-    /// Like `send`, but for responses whose events may already be encoded.
+    /// Like `send`, but each response may have a *tail*: events that are already encoded, and are
+    /// appended to the response.
     pub(super) async fn send_with_tails(
         &self,
         fragments: Fragments,
@@ -143,8 +145,8 @@ impl ResponseSender {
             if reservation.grow_for_watch(bytes) {
                 charge = Charge::Reservation { _held: reservation };
             } else {
-                // The quota is exhausted. Claim the whole queue, so that the stream holds only this
-                // response.
+                // The quota is exhausted. Claim all of the queue's space, so that no other response
+                // is queued until this one has been written.
                 bytes = QUEUE_BYTES.get();
             }
         }
@@ -170,8 +172,8 @@ impl ResponseSender {
         Overdraft { _of_stream: of_stream, _of_caller: of_caller }
     }
 
-    /// Completes when the client has stopped reading while other responses may be waiting for the
-    /// memory that this stream holds.
+    /// Completes when the stream should be closed to free its memory. Two conditions must hold: the
+    /// client has read nothing for `MAX_STALL`, and other responses may be waiting for that memory.
     pub(super) async fn stalled(&self, progress: Option<&ReadProgress>) {
         loop {
             sleep(MAX_STALL / 2).await;

@@ -13,21 +13,23 @@ use crate::api::etcdserverpb::{self as api, KeyValue, WatchCreateRequest, WatchR
 use crate::convert::{etcd_revision, key_value};
 use crate::shared_watch::Changes;
 
-/// Maximum number of revisions in one response, as for etcd's unsynced watchers.
+/// The maximum number of revisions in one response. etcd has the same limit for watchers that are
+/// catching up.
 const MAX_REVISIONS: usize = 1_000;
-/// The size limit of a fragment, for clients that request fragments. It equals etcd's request size
-/// limit plus its allowance for gRPC overhead.
+/// The size limit of a response if the client has set `fragment` in its watch request. It equals
+/// etcd's request size limit plus etcd's allowance for gRPC overhead.
 const FRAGMENT_BYTES: Cap<usize> = Cap::size(2 << 20, 1..=200);
 /// The size limit of a response for all other clients, which accept messages of up to 4 MiB.
 const RESPONSE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=400);
-/// The maximum memory size of a batch of events that is encoded once for all watchers. Such a batch
-/// is small enough that it needs no splitting.
+/// If a batch of events needs at most this much memory, it is encoded once for all watchers that
+/// receive it. Such a batch is small enough for one response.
 const MAX_SHARED_BYTES: usize = 32 << 10;
 /// The protobuf field number of `WatchResponse::events`.
 const EVENTS_FIELD: u32 = 11;
 
-/// Builds the responses for `events`, which must be in revision order. `empty` supplies the header
-/// and the watch ID. There are no responses if the request's filters drop all events.
+/// Builds the responses for `events`, which must be in revision order. `empty` is a response
+/// without events, from which the header and the watch ID are copied. Returns no responses if the
+/// request's filters drop all events.
 pub(super) fn cut_responses(
     events: Vec<WatchEvent>,
     request: &WatchCreateRequest,
@@ -71,9 +73,10 @@ pub(super) fn encoded_events(Changes { events, encoded }: &Changes, with_previou
 
 /// Appends one response to `responses`, split into fragments if it is too large.
 ///
-/// Clients that support fragments reassemble them, even if they haven't requested any. Other
-/// clients see each fragment as a response. So unless `wants_fragments` is set, the events of one
-/// revision are split only if that revision alone is too large.
+/// A response may have to be split even if the client hasn't set `wants_fragments`. A client that
+/// supports fragments still reassembles them. Any other client takes each fragment for a whole
+/// response, and would see only part of a revision. So without `wants_fragments`, the split falls
+/// between two revisions, unless one revision alone is too large.
 fn push_fragments(
     events: Vec<api::Event>,
     wants_fragments: bool,

@@ -1,5 +1,9 @@
 //! The task that serves one watch of a watch stream. It fetches events from the cluster, and sends
 //! them in responses of a size that clients accept.
+//!
+//! Unsent events count against two memory limits (rule I14: memory stays within its limits). The
+//! *response budget* covers all tenants together, and a `Share` is a part of it. Each tenant also
+//! has a *memory quota*, which a response may exceed only with one of a few *overdraft permits*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,22 +30,25 @@ use crate::metrics::activity::{Counted, OPEN_WATCHES, SENT_EVENTS, SLOW_WATCHES}
 use crate::origin::Origin;
 use crate::shared_watch::{Changes, Events, SharedWatch};
 
-/// The maximum number of batches from the history, of about 1 MiB each, in a watch's first
-/// response.
+/// A watch that starts in the past fetches at most this many batches of events before its first
+/// response. Each batch has about 1 MiB.
 const CATCH_UP_BATCHES: Cap<usize> = Cap::size(16, 1..=3);
 
-/// The maximum number of attempts to find the start of the history, if that start keeps moving.
+/// The maximum number of attempts in `first_watchable`. An attempt fails if the learner has
+/// discarded more history meanwhile.
 const START_ATTEMPTS: usize = 3;
 
-/// The cost of each response in fair scheduling. It accounts for the next fetch from the cluster.
+/// The cost that fair scheduling charges a tenant for each response with events. It stands for the
+/// work of fetching the next events from the cluster.
 const REFETCH_COST_BYTES: usize = 8 << 10;
 
-/// Progress notifications are due only at this many evenly spaced times, or ticks, per interval.
+/// The interval of progress notifications is divided into this many *ticks*. Notifications are sent
+/// only at a tick.
 const NOTIFY_TICKS: u128 = 10;
 
-/// Returns the time of the next progress notification for a watcher that sends no events until
-/// then. This is one interval from now, rounded up to a tick, so that any number of watchers share
-/// a few quorum reads. etcd also adds up to a tenth of the interval.
+/// Returns the time of a watcher's next progress notification: one interval from now, rounded up to
+/// a tick. Each notification needs a quorum read, and all watchers that are due at the same tick
+/// can share that read. etcd also delays notifications by up to a tenth of the interval.
 fn next_notification(ctx: &CallContext) -> Instant {
     let interval = ctx.membership.settings().watch_progress_notify_interval;
     let tick_us = (interval.as_micros() / NOTIFY_TICKS).max(1);
@@ -79,7 +86,7 @@ pub(super) struct Watcher {
     changes: SharedWatch,
     /// The events that have been fetched but not yet sent.
     events: Vec<WatchEvent>,
-    /// Only events after this revision are requested.
+    /// The watch reports only the events after this revision.
     after: Revision,
     /// Every event up to this revision has been fetched.
     fetched: Revision,
@@ -130,8 +137,10 @@ impl Watcher {
         self.after
     }
 
-    /// Serves the watch until it ends. Most watches are idle, so the futures of their rare steps
-    /// are boxed to keep the task small.
+    /// Serves the watch until it ends. `now` is the current revision.
+    ///
+    /// There may be many idle watches, and a task is as large as its largest inline future. So the
+    /// futures of rare steps are boxed.
     pub(super) async fn run(
         mut self: Box<Self>,
         now: Revision,
@@ -174,16 +183,18 @@ impl Watcher {
     /// many.
     async fn catch_up(&mut self, now: Revision) -> Result<(), Closed> {
         if self.request.start_revision == 1 {
-            // Revision 1 has no events, so only a range read shows whether it was compacted.
+            // etcd's revision 1 is the empty store, which is Synod's revision 0. It has no events,
+            // so a watch wouldn't notice that it was compacted. Check with a read.
             if let Some(compacted) = self.compaction_error(Revision::ZERO).await {
                 self.buffer(Err(compacted)).await?;
             }
         }
 
         // If the revision before the watch's start is compacted, the events of the first revision
-        // lose their previous records, and Kubernetes then lists again. Check this before fetching,
-        // because events must not be held during a wait without a memory reservation (rule I14:
-        // memory stays within its limits).
+        // are sent without their previous records. Kubernetes reacts to that by listing again.
+        //
+        // Check this before fetching events. Otherwise they would stay in memory during the check,
+        // without being counted against the memory limits.
         let hides_previous =
             self.request.prev_kv && self.after < now && self.compaction_error(self.after).await.is_some();
 
@@ -204,23 +215,25 @@ impl Watcher {
         self.send_all().await
     }
 
-    /// Returns the `Compacted` error of a read at `revision`, or `None` if the read reports no such
-    /// error.
+    /// Tries a read at `revision`, and returns its error if that error is `Compacted`.
     async fn compaction_error(&self, revision: Revision) -> Option<CallError> {
         let read = self.ctx.client.list(KeyRange::none()).at(revision).with(Consistency::Stale).next().await;
         read.err().filter(|error| matches!(error, CallError::Failed(Failure::Compacted { .. })))
     }
 
-    /// Returns the first revision at which a watch can start, given that `oldest` is the first
-    /// revision that can be read.
+    /// Returns the first revision at which a watch can start. `oldest` is the first revision that
+    /// can be read. There are two cases:
     ///
-    /// After a compaction, the history still has the changes of revision `oldest` itself. After a
-    /// restore, a join or a trim, the history begins with the state at `oldest`, and has only the
-    /// later changes. Learners report both cases in the same way, so this function tries a watch to
-    /// tell them apart.
+    /// - After a compaction, the history still has the changes of `oldest`, so a watch can start
+    ///   there.
+    /// - After a restore, on a new learner, or after a learner has trimmed its history, the history
+    ///   begins with the state at `oldest`. A watch can start only at the next revision.
+    ///
+    /// Learners report both cases in the same way, so this function tries a watch to tell them
+    /// apart.
     async fn first_watchable(&self, oldest: Revision) -> Revision {
-        // `oldest` is 0 if the watch's revision belongs to another cluster's history. The search
-        // then starts at the very first change.
+        // `oldest` is 0 if the cluster was replaced after the watch began. The search then starts
+        // at the new cluster's first revision.
         let mut first = oldest.max(Revision(1));
         for _ in 0..START_ATTEMPTS {
             let mut watch = self.ctx.client.watch(KeyRange::none()).after(Revision(first.0 - 1));
@@ -233,7 +246,8 @@ impl Watcher {
         first.next()
     }
 
-    /// Sends newly fetched events, using the shared encoding if possible.
+    /// Sends newly fetched events. If possible, reuses their encoding from other watchers of the
+    /// same keys.
     async fn buffer_and_send(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
         let Some((tail, charge)) = changes.as_ref().ok().and_then(|changes| self.shared_encoding(changes))
         else {
@@ -250,9 +264,9 @@ impl Watcher {
         self.sender.send_with_tails(Ok(vec![WithTail { head: self.empty_response(), tail }]), charge).await
     }
 
-    /// Returns the encoded events that all watchers of a poll share, and the charge for their
-    /// memory. Returns `None` unless these events are exactly this watcher's next response, and fit
-    /// into the memory limits.
+    /// Watchers of the same keys receive the same `changes`, which are encoded only once. Returns
+    /// that encoding, and the charge for its memory. Returns `None` if this watcher's next response
+    /// would contain other events, or if the memory limits are reached.
     fn shared_encoding(&self, changes: &Changes) -> Option<(Bytes, Charge)> {
         let has_whole_revisions =
             self.events.is_empty() && changes.events.last()?.revision <= self.changes.revision();
@@ -276,13 +290,13 @@ impl Watcher {
     async fn buffer(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
         match changes {
             Ok(changes) => self.events.extend_from_slice(&changes.events),
-            // This error also occurs if the cluster was replaced, so that the watch's revision
-            // belongs to another history. etcd clients react to a compaction by reading everything
-            // again.
+            // This error also occurs if the cluster was replaced, which makes the watch's revision
+            // meaningless. Reporting a compaction suits that case too, because etcd clients then
+            // read everything again.
             Err(CallError::Failed(Failure::Compacted { oldest })) => {
                 let compact_revision = etcd_revision(Box::pin(self.first_watchable(oldest)).await);
-                // The header's revision is 0, because this response doesn't advance the client to
-                // any revision.
+                // Set the header's revision to 0. Any other revision would tell the client that it
+                // has received the events up to that revision.
                 let header =
                     self.empty_response().header.map(|header| ResponseHeader { revision: 0, ..header });
                 let canceled =
@@ -325,8 +339,8 @@ impl Watcher {
 
     /// Fetches the next events, or else learns up to which revision there are none.
     async fn fetch_batch(&mut self) -> Result<(), Closed> {
-        // A watcher whose poll is waiting at the learner has no backlog, so it needs no permit to
-        // read the history.
+        // Only a few of a tenant's watchers may read the history at once. A watcher that already
+        // has a long poll at the learner has no backlog to read, so it needs no permit.
         let permit =
             if self.changes.is_polling() { None } else { self.ctx.limiter.begin_history_fetch().await };
         let changes = self.changes.next_batch_or_progress().await;
@@ -352,10 +366,11 @@ impl Watcher {
         }
     }
 
-    /// Sends all buffered events. A watch that starts at a future revision has nothing to send yet.
+    /// Sends all buffered events. Does nothing while the watch's start revision is still in the
+    /// future.
     async fn send_all(&mut self) -> Result<(), Closed> {
-        // If events are dropped for lack of memory and fetched again, later events may arrive with
-        // them.
+        // Sending may drop the events for lack of memory, and fetch them again. That fetch can
+        // bring later events too, so repeat until all have been sent.
         while self.fetched > self.after {
             self.send_up_to(self.fetched).await?;
             if self.sent >= self.fetched {

@@ -1,6 +1,6 @@
 //! Computes the SHA-256 checksum at the end of a snapshot file. Hashing costs more than all other
-//! work on the file's bytes. It therefore runs on another thread, while the worker thread sends
-//! those bytes and serves other clients.
+//! work on the file's bytes, so it runs on a separate thread. Meanwhile, the request's own thread
+//! sends those bytes and serves other clients.
 //!
 //! The module uses the TLS library's SHA-256. On processors without SHA instructions, that
 //! library's assembly code is about twice as fast as the `sha2` crate.
@@ -14,7 +14,7 @@ use tokio::task::JoinError;
 
 use crate::error::EtcdError;
 
-/// The checksum of the parts appended so far. The last part may still be being hashed.
+/// The checksum of the parts appended so far. Hashing of the last part may still be in progress.
 pub(super) struct Checksum(BoxFuture<'static, Result<Context, JoinError>>);
 
 impl Checksum {

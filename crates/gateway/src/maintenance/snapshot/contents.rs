@@ -1,5 +1,5 @@
-//! Builds all buckets of a snapshot file except the bucket of keys. These are etcd's buckets for
-//! leases, users, roles and metadata, and one bucket that only Synod reads.
+//! Builds the buckets (bbolt's tables) of a snapshot file, except the bucket of keys. These are
+//! etcd's buckets for leases, users, roles and metadata, and one bucket that only Synod reads.
 
 use std::collections::BTreeMap;
 
@@ -44,8 +44,8 @@ impl Contents {
         let rights = Rights { seal: None, ..rights };
         let [auth, roles, users] = auth_buckets(bcrypt_hashes(ctx, &rights, etcd_passwords), rights.clone());
 
-        // etcd stores a lease's TTL in whole seconds, so Synod's bucket records the exact TTLs that
-        // would be rounded.
+        // etcd's bucket stores a lease's TTL in whole seconds. If that would round a TTL, Synod's
+        // bucket also records the exact value.
         let odd_ttls = leases.iter().filter(|(_, ttl_ms)| *ttl_ms % 1_000 != 0);
         let facts = GatewayFacts {
             revision,
@@ -77,8 +77,8 @@ impl Contents {
             ("auth", auth),
             ("authRoles", roles),
             ("authUsers", users),
-            // This bucket must stay empty. A restore concludes from an entry in it that etcd has
-            // run on the file.
+            // This bucket must stay empty. If it has an entry, Synod's restore assumes that a real
+            // etcd has run on the file.
             ("cluster", Vec::new()),
             ("lease", leases.into_iter().map(lease_entry).collect()),
             ("members", Vec::new()),
@@ -89,16 +89,16 @@ impl Contents {
         Contents { revision, buckets }
     }
 
-    /// Returns the memory that the buckets need, counting both their entries here and their copies
-    /// in pages.
+    /// Returns the memory that the buckets need. Each entry counts twice, because it is also copied
+    /// into a page of the file.
     pub(super) fn memory_bytes(&self) -> usize {
         let entries = self.buckets.iter().flat_map(|(_, entries)| entries);
         entries.map(|(key, value)| 2 * (size_of::<Entry>() + key.len() + value.len())).sum()
     }
 }
 
-/// Returns etcd's backend key for a change, which consists of the revision and the change's index
-/// within that revision.
+/// Returns the key under which etcd's backend stores a change. The key consists of the revision,
+/// and the change's `number` within that revision.
 pub(super) fn revision_key(revision: i64, number: i64) -> [u8; 17] {
     let mut name = [b'_'; 17];
     name[..8].copy_from_slice(&revision.to_be_bytes());

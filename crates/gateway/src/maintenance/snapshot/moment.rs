@@ -1,5 +1,5 @@
-//! Fixes the point in time that a snapshot shows. It reads the cluster's leases, users and other
-//! state at one slot, and starts a list of the keys at the same slot.
+//! Chooses the point in time that a snapshot shows. This module reads the cluster's leases, users
+//! and other state at one slot, and starts a list of the keys at the same slot.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use crate::context::CallContext;
 use crate::error::EtcdError;
 use crate::list_keeper::ListKeeper;
 
-/// How long to wait for a learner that is busy with other transfers or with a large delete. A
-/// backup waits equally long.
+/// How long to keep retrying while the learner is busy, for example with sending other snapshots or
+/// with a large delete. Synod's own backup command waits equally long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The cluster's state at one slot.
 pub(super) struct Moment {
     pub(super) state: StateAtSlot,
-    /// The first key. `list` yields the other keys.
+    /// The first key, which was read to start the list. `list` yields the other keys.
     pub(super) first: Option<KeyValue>,
     pub(super) list: List,
     pub(super) keeper: ListKeeper,
@@ -34,8 +34,8 @@ impl Moment {
         loop {
             match Box::pin(Moment::read_once(ctx, consistency)).await {
                 Ok(moment) => return Ok(moment),
-                // The Synod client has already retried this error. Only a compaction is worth
-                // another attempt at a later slot.
+                // Give up, because the Synod client has already retried this error. The exception
+                // is a compaction, since another attempt reads a later slot.
                 Err(StateFetchError::Call(error))
                     if !matches!(error, CallError::Failed(Failure::Compacted { .. })) =>
                 {
@@ -58,8 +58,8 @@ impl Moment {
     }
 
     async fn read_once(ctx: &CallContext, consistency: Consistency) -> Result<Moment, StateFetchError> {
-        // The size of the state isn't known yet, so each tenant may run only a few such reads at
-        // once (rule I14: memory stays within its limits).
+        // The size of the state isn't known yet, so its memory can't be reserved. Instead, each
+        // tenant may run only a few such reads at once (rule I14: memory stays within its limits).
         let _job = ctx.limiter.begin_job().await;
         let (fetch, list) = StateFetch::begin(&ctx.client, consistency).await?;
 

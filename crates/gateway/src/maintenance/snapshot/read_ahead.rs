@@ -13,8 +13,8 @@ use crate::error::EtcdError;
 
 /// The pages of a stream, fetched by a background task. Dropping this value stops the task.
 pub(super) struct ReadAhead<T> {
-    /// The end of the stream is sent explicitly as `None`, so that a task that has died can't be
-    /// mistaken for a complete list.
+    /// The task sends `None` at the end of the stream. A closed channel therefore means that the
+    /// task has died, and can't be mistaken for the end.
     pages: mpsc::Receiver<Option<T>>,
     task: JoinHandle<()>,
 }
