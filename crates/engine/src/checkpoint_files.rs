@@ -1,18 +1,24 @@
-//! Checkpoint files of the memory engine: a full checkpoint, followed by incremental ones.
+//! Writes the checkpoint files of the memory engine, which is the storage engine that keeps all
+//! keys in memory. A *full* checkpoint holds the whole state, and an *incremental* one holds the
+//! changes since the previous checkpoint. A full checkpoint and the incremental ones after it form
+//! a *chain*.
 //!
-//! A checkpoint is written under a temporary name, in small steps. It is synced and renamed, and
-//! then the directory is synced. Only then is the checkpoint durable, and only then are the files
-//! that it replaces removed. A full checkpoint and the incremental ones after it form a *chain*.
+//! A checkpoint is written under a temporary name, in small steps, on a thread that the caller
+//! provides. It is synced and renamed, and then the directory is synced. Only then is the
+//! checkpoint durable, and only then are the files that it replaces removed.
 //!
 //! Once the incremental files together are as large as the full one, the next checkpoint is full
 //! again. If a long chain ends in a small file, the next checkpoint replaces that file and includes
 //! its changes. This keeps a mostly idle learner from collecting thousands of tiny files.
 //!
-//! Each checkpoint is the state at exactly one slot (S7). A slot is reported as synced only when
-//! its checkpoint is durable, so acceptors don't discard acknowledged writes too early (S8, S11). A
-//! crash at any moment leaves the latest synced checkpoint (I16). Recovery quarantines corrupt
-//! files under another name, and never serves or removes them (I12). If a scrub finds a corrupt
-//! file, the next checkpoint is full. The caller provides the thread that writes.
+//! These guarantees hold, with the ids of their rules in the specification:
+//!
+//! - Each checkpoint is the state at exactly one slot (S7).
+//! - A slot is reported as synced only when its checkpoint is durable, so that acceptors don't
+//!   discard acknowledged writes too early (S8, S11).
+//! - A crash at any moment leaves the latest durable checkpoint intact (I16).
+//! - Recovery never serves or removes a corrupt file, but *quarantines* it by renaming it (I12). If
+//!   a file is found corrupt while the learner runs, the next checkpoint is full.
 
 mod format;
 mod recovery;
@@ -52,8 +58,7 @@ pub struct Options {
     pub learner: LearnerId,
     /// The cluster's fixed limits.
     pub limits: Limits,
-    /// The maximum number of bytes of a chunk, unless a single record is larger. Each step writes
-    /// one chunk.
+    /// Each step writes one chunk of at most this many bytes, unless a single record is larger.
     pub chunk_bytes: u64,
     /// Seed of the hash table in memory: see
     /// [`MemoryStorage::seeded`](synod_store::MemoryStorage::seeded).
@@ -156,7 +161,7 @@ struct PendingCheckpoint<F> {
     writer: Writer<F>,
     header: FileHeader,
     snapshot: StateSnapshot<MemorySnapshot>,
-    /// The delta of an incremental checkpoint. `None` for a full one.
+    /// The changes that an incremental checkpoint stores. `None` for a full one.
     delta: Option<SnapshotDelta<MemorySnapshot>>,
     cursor: Cursor,
 }
@@ -168,10 +173,12 @@ pub struct CheckpointFiles<D: Disk> {
     options: Options,
     /// The files of the latest checkpoint: a full one, then the incremental ones.
     chain: Vec<CheckpointFile>,
-    /// The base for the next incremental checkpoint. `None` if the next checkpoint must be full.
+    /// The state of the latest checkpoint, against which the next incremental one is computed.
+    /// `None` if the next checkpoint must be full.
     latest: Option<DeltaBase<MemorySnapshot>>,
-    /// The base on which the last file of the chain was built. It is set only if that file is small
-    /// and the chain is long, in which case the next checkpoint replaces the file.
+    /// The state of the second-to-last checkpoint. If it is set, the next checkpoint is computed
+    /// against this state, and replaces the last file. It is set only if that file is small and the
+    /// chain is long.
     before_latest: Option<DeltaBase<MemorySnapshot>>,
     /// The highest number that any checkpoint file in this directory has had.
     number: u64,
@@ -255,7 +262,8 @@ impl<D: Disk> CheckpointFiles<D> {
         }
         self.disk.sync_directory().map_err(CheckpointError::io("sync the directory"))?;
 
-        // If a removal below fails, the next checkpoint must not build on the old delta base.
+        // `latest` is outdated from here on. Clear it now, because the caller doesn't get to update
+        // it if a removal below fails.
         self.latest = None;
         self.number = self.number.max(file.header.number);
         self.chain.pop_if(|last| last.header.number == file.header.number);
@@ -264,7 +272,8 @@ impl<D: Disk> CheckpointFiles<D> {
 
         for file in &obsolete {
             match self.disk.remove(&checkpoint_name(file.header.number)) {
-                // This checkpoint may be the repair of a missing file.
+                // The old file may be missing. This checkpoint may have been written for that very
+                // reason.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 removed => removed.map_err(CheckpointError::io("remove an older checkpoint"))?,
             }
@@ -272,14 +281,14 @@ impl<D: Disk> CheckpointFiles<D> {
         Ok(())
     }
 
-    /// The handle through which a scrub checks these files.
+    /// The handle through which a scrub (a background check for corruption) finds these files.
     #[doc(hidden)]
     pub fn integrity(&self) -> Box<dyn Integrity> {
         Box::new(self.integrity.clone())
     }
 
-    /// The peak disk usage in bytes for a state of the current size: a full checkpoint, incremental
-    /// ones of the same total size, and the next full one.
+    /// The peak disk usage in bytes for a state of the current size. At the peak, the disk holds a
+    /// full checkpoint, incremental ones of the same total size, and the next full one.
     pub fn max_bytes(&self) -> u64 {
         3 * self.chain.first().map_or(0, |full| full.bytes)
     }
@@ -327,7 +336,8 @@ impl<D: Disk> CheckpointWriter for CheckpointFiles<D> {
         match create_empty(&mut self.disk, TEMPORARY_NAME) {
             Ok(file) => {
                 let mut writer = Writer::begin(file, &header);
-                // The cluster is short of one copy of the state until a peer's snapshot is saved.
+                // The state came from a peer's snapshot. Save it quickly, because until then the
+                // cluster has one durable copy of the state fewer than it should.
                 if is_replaced {
                     writer.hurry();
                 }

@@ -21,7 +21,7 @@ pub enum CheckpointStep {
 }
 
 /// Makes the checkpoints of one learner durable, one at a time. After an error, the process must
-/// exit, because a failed sync is never retried (S3).
+/// exit, because a failed sync must never be retried (rule S3 of the specification).
 pub trait CheckpointWriter {
     /// The engine's snapshot of the keys.
     type Snapshot: Snapshot;
@@ -47,14 +47,14 @@ pub trait CheckpointWriter {
         Ok(false)
     }
 
-    /// Makes [`CheckpointWriter::tidy`] run the compactions that it has postponed, if little was
-    /// written since the last call. Call this a few times a minute.
+    /// Makes [`CheckpointWriter::tidy`] review the compactions that it has postponed. It runs them
+    /// if little was written since the last review. Call this a few times a minute.
     #[doc(hidden)]
     fn request_review(&mut self) {}
 
-    /// Makes [`CheckpointWriter::tidy`] reclaim the space of old records immediately. The reply is
-    /// whether the disk had enough free space for that. The sender is dropped without a reply if
-    /// there is nothing to do.
+    /// Makes [`CheckpointWriter::tidy`] reclaim the space of old records immediately. It then sends
+    /// on `_reply` whether the disk had enough free space for that. If there is nothing to do,
+    /// `_reply` is dropped instead.
     #[doc(hidden)]
     fn request_defragmentation(&mut self, _reply: Sender<bool>) {}
 }

@@ -1,5 +1,5 @@
-//! Aliases for names that release 15f95a26 exported, so that programs written for that release
-//! still compile. Synod's own code doesn't use them.
+//! Aliases for names that an earlier release (commit 15f95a26) exported, so that programs written
+//! for that release still compile. Synod's own code doesn't use them.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ pub use crate::checkpoint_writer::CheckpointWriter as Keep;
 pub use crate::lsm::Flusher as Vault;
 pub use crate::lsm::VerifyReport as Verified;
 
-/// The released name of [`checkpoint_files`](crate::checkpoint_files).
+/// The earlier name of [`checkpoint_files`](crate::checkpoint_files).
 pub mod files {
     pub use crate::checkpoint_files::CheckpointError as KeeperError;
     pub use crate::checkpoint_files::CheckpointFiles;
@@ -26,13 +26,13 @@ pub mod files {
     pub use crate::checkpoint_files::verify;
 }
 
-/// The released name of [`history`](crate::history).
+/// The earlier name of [`history`](crate::history).
 pub mod past {
     pub use crate::history::HISTORY_DIR as PAST;
     pub use crate::history::HistoryFiles as PastFiles;
 }
 
-/// The released name of [`lsm`](crate::lsm).
+/// The earlier name of [`lsm`](crate::lsm).
 pub mod stores {
     pub use crate::lsm::LsmCheckpointWriter as Stores;
     pub use crate::lsm::OpenedDataDir as Opened;
@@ -44,7 +44,7 @@ pub mod stores {
 }
 
 impl Flusher {
-    /// The released name of [`Self::write_checkpoint`].
+    /// The earlier name of [`Self::write_checkpoint`].
     #[inline]
     pub fn keep(&self, snapshot: &StateSnapshot<DiskSnapshot>) -> Result<(), EngineError> {
         self.write_checkpoint(snapshot)
@@ -52,7 +52,7 @@ impl Flusher {
 }
 
 impl DiskStorage {
-    /// The released name of [`Self::flusher`].
+    /// The earlier name of [`Self::flusher`].
     #[inline]
     pub fn vault(&self) -> Flusher {
         self.flusher()
@@ -60,7 +60,7 @@ impl DiskStorage {
 }
 
 impl OwnerFile {
-    /// The released name of [`Self::store_dir`].
+    /// The earlier name of [`Self::store_dir`].
     #[inline]
     pub fn folder(&self, directory: &Path) -> PathBuf {
         self.store_dir(directory)
@@ -68,7 +68,7 @@ impl OwnerFile {
 }
 
 impl StoreFactory {
-    /// The released name of [`Self::create_empty`].
+    /// The earlier name of [`Self::create_empty`].
     #[inline]
     pub fn empty(&mut self, state: &DiskStorage) -> Result<Option<DiskStorage>, String> {
         self.create_empty(state)
@@ -76,7 +76,7 @@ impl StoreFactory {
 }
 
 impl<D: Disk> CheckpointFiles<D> {
-    /// The released name of [`Self::max_bytes`].
+    /// The earlier name of [`Self::max_bytes`].
     #[inline]
     pub fn most_bytes(&self) -> u64 {
         self.max_bytes()

@@ -1,5 +1,7 @@
 //! The functions with which a learner chooses its storage engine, and converts its data from the
-//! memory engine to the disk engine.
+//! memory engine to the disk engine. The memory engine keeps all keys in memory, and saves them in
+//! *checkpoint* files. The disk engine keeps them in a *store*, which is a directory with an LSM
+//! tree.
 //!
 //! | question | answer |
 //! |---|---|
@@ -10,7 +12,8 @@
 //! | How is the state converted? | [`open_or_convert`]; [`prepare_store`] to open it later; or [`copy`] to leave the directory unchanged |
 //! | How much memory does the disk engine take? | See [`with_cache`](crate::Options::with_cache). |
 //!
-//! The disk engine supports every `key_bytes` limit that a cluster may have.
+//! The cluster's limit on the length of keys (`key_bytes`) doesn't affect the choice, because the
+//! disk engine supports every allowed limit.
 
 use std::io;
 use std::path::Path;
@@ -34,9 +37,9 @@ pub enum Contents {
     Nothing,
     /// Checkpoints of the memory engine. An unfinished conversion may be present too.
     Checkpoints {
-        /// An estimate of the memory that the loaded state takes. It includes overwritten values,
-        /// which may triple the figure, and it underestimates long keys and leases. Only
-        /// [`open_in_memory`] is exact.
+        /// An estimate of the memory that the loaded state takes. It may be up to three times too
+        /// high, because the files also contain overwritten values. It may be too low if there are
+        /// long keys or leases. Only [`open_in_memory`] is exact.
         memory_bytes: u64,
     },
     /// A store, which only the disk engine can open. Checkpoints that were already converted may be
@@ -71,7 +74,8 @@ pub enum InMemory {
 }
 
 /// Like [`CheckpointFiles::open`], but gives up once the state takes more than `max_memory_bytes`.
-/// It also frees the disk space of an unfinished conversion, so daemons always use this function.
+/// It also removes the files of an unfinished conversion. For that reason, daemons use it even if
+/// they have no memory limit.
 pub fn open_in_memory(
     mut locked: Directory,
     options: Options,

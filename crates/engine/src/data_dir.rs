@@ -1,6 +1,9 @@
-//! The layout of a learner's data directory, which both engines share. This module has the names of
-//! the entries, which show which engine's state the directory holds, and helpers for creating and
-//! removing them.
+//! The names of the entries in a learner's data directory, and helpers for creating and removing
+//! them.
+//!
+//! The memory engine keeps its state in checkpoint files. The disk engine keeps it in a *store*,
+//! which is a subdirectory with an LSM tree. So the names show which engine's state a directory
+//! holds. A *conversion* turns checkpoint files into a store.
 
 use std::path::Path;
 use std::{fs, io};
@@ -10,12 +13,12 @@ use synod_journal::io_errors::{is_full, is_resource_exhausted};
 
 /// The prefix of the directory name of an LSM store. The store's number follows.
 pub const STORE_PREFIX: &str = "store-";
-/// The prefix that quarantines a corrupt checkpoint file or store.
+/// A corrupt checkpoint file or store is quarantined by adding this prefix to its name.
 pub(crate) const QUARANTINE_PREFIX: &str = "unusable-";
 /// The file that names the current store.
 pub(crate) const OWNER: &str = "owner";
-/// The directory in which a store is built from checkpoints. No release mistakes it for a usable
-/// state.
+/// The directory in which a conversion builds its store. No release loads a state from a directory
+/// with this name, so an unfinished store is never used.
 pub(crate) const CONVERSION_DIR: &str = "converting";
 
 /// The format in which a directory holds its state: the memory engine's or the disk engine's.
@@ -26,9 +29,10 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// The format of a directory with these entries. The order of the tests follows from the steps
-    /// of a conversion, which writes `owner`, then commits by renaming its store, and then removes
-    /// the checkpoints.
+    /// The format of a directory with these entries. An interrupted conversion leaves entries of
+    /// both formats. It first writes `owner`, then commits by giving the store its final name, and
+    /// then removes the checkpoints. So a store overrides checkpoints, and checkpoints override
+    /// `owner`.
     pub(crate) fn of(names: &[String]) -> Option<Format> {
         if names.iter().any(|name| store_number(name.as_ref()).is_some()) {
             Some(Format::Store)
@@ -104,8 +108,9 @@ pub(crate) fn create_empty<D: Disk>(disk: &mut D, name: &str) -> io::Result<D::F
     disk.create(name)
 }
 
-/// Whether a write that failed with `error` should be abandoned and retried later. Logs the error
-/// unless the disk is full, which the learner reports itself.
+/// Whether a write that failed with `error` should be abandoned and retried later, as when the disk
+/// is full or read-only. Such an error is logged here, except for a full disk, which the learner
+/// reports itself.
 pub(crate) fn should_abandon_write(error: &io::Error) -> bool {
     if is_resource_exhausted(error) && !is_full(error) {
         tracing::warn!(%error, "can't write to its data directory: tries again later");

@@ -1,19 +1,23 @@
-//! A learner's MVCC history on disk: a log of pages, each of which holds consecutive changes. The
-//! log is split into segment files, and has a sparse index.
+//! A learner's MVCC history on disk. It is a log of *pages*, each of which holds a batch of
+//! consecutive changes. The log is split into files, called *segments*.
 //!
-//! The learner hands pages over without disk I/O. [`HistoryFiles::write`] appends them and removes
-//! the oldest segments. [`HistoryFiles::sync`] precedes each checkpoint, so that a restarted
-//! learner has the changes that it had applied (I22). After a restart, the history ends where the
-//! checkpoint does, and the learner appends the rest again while it replays the log.
+//! The learner only queues its pages, and does no disk I/O. A writer thread, which the caller
+//! provides, calls [`HistoryFiles::write`] to append them and to remove the oldest segments.
+//! [`HistoryFiles::sync`] is called before each checkpoint, so that a restarted learner has the
+//! changes that it had applied (invariant I22 of the specification). A restart cuts the history off
+//! at the checkpoint, and the learner appends the rest again while it replays the slots.
 //!
-//! The history retains a configured number of bytes, and optionally all recent changes that no
-//! client has compacted. It also retains the revisions that a list in progress needs. It takes at
-//! most an eighth of the disk, unless an archive needs more.
+//! The history retains a configured number of bytes. Beyond that, it retains:
+//!
+//! - Optionally, all changes younger than a given age, unless a client has compacted them.
+//! - The revisions that a *list* (a paginated range read) in progress needs.
+//! - The changes that an archive hasn't saved yet. Only for these may the history take more than an
+//!   eighth of the disk.
 //!
 //! No acknowledged write depends on these files, so no error here stops the learner. Pages stay in
-//! memory while they can't be written, and a slow writer slows the learner down. A corrupt page is
-//! never served. Its segment and all older ones are dropped, because missing revisions must be
-//! refused and never skipped (D9). The caller provides threads and clocks.
+//! memory while they can't be written, and a slow writer slows the learner down. If a page is
+//! corrupt, its segment and all older ones are dropped. The history must have no gaps, because
+//! readers would silently miss changes (rule D9).
 
 mod backfill;
 mod backpressure;
@@ -52,12 +56,13 @@ use retention::Retention;
 
 /// The subdirectory of a learner's data directory that holds the segments.
 pub const HISTORY_DIR: &str = "past";
-/// The temporary name of a segment that is being backfilled with a peer's pages.
+/// The temporary name of a segment during a *backfill*, which extends the history backwards with
+/// older pages from a peer.
 const UNFINISHED_FILE: &str = "older.new";
 /// The writer is woken once this many bytes are pending.
 const WRITE_BYTES: u64 = 1 << 20;
-/// The distance in bytes between two entries of the sparse index. A lookup starts at an entry, and
-/// reads page headers sequentially from there.
+/// The *sparse index* records the location of one page about every this many bytes. A lookup starts
+/// at such a page, and reads page headers sequentially from there.
 const INDEX_INTERVAL_BYTES: Cap<u64> = Cap::size(512 << 10, 200..=5_000);
 /// The number of page headers that are cached. They take 2 MB, and describe 1 GB of history.
 const MAX_CACHED_HEADERS: Cap<usize> = Cap::size(16_000, 1..=30);
@@ -70,8 +75,8 @@ pub struct HistoryFiles<D> {
     min_age_s: u64,
     /// The limit on the bytes that wait for the writer.
     max_pending_bytes: u64,
-    /// Whether new pages are packed (see `frame.rs`). Releases that don't support cluster version 3
-    /// can't read packed pages.
+    /// Whether new pages are packed, which is a form of compression (see `frame.rs`). Packing
+    /// begins at cluster version 3, because older releases can't read packed pages.
     is_packing: AtomicBool,
     /// The function that sleeps while the learner waits for the writer.
     pause: fn(Duration),
@@ -79,15 +84,15 @@ pub struct HistoryFiles<D> {
     wake_writer: Box<dyn Fn() + Send + Sync>,
     /// This lock is never held during disk I/O.
     file_set: Mutex<FileSet>,
-    /// The number of the next segment, and the packer of the newest segment. The lock also
-    /// serializes writers.
+    /// The number of the next segment, and the packer of the newest segment. The lock is also held
+    /// throughout each write, so that only one write runs at a time.
     next: Mutex<(u64, Packer)>,
     headers: Mutex<HeaderCache>,
     index_files: IndexFiles,
 }
 
-/// A cache of page headers, keyed by the sparse-index entry at which each sequence of headers
-/// begins. The cache is emptied when it is full.
+/// A cache of the page headers that lookups have read. Each entry holds the headers of consecutive
+/// pages, and is keyed by the address of the first. The cache is emptied when it is full.
 #[derive(Default)]
 struct HeaderCache {
     indexes: BTreeMap<PageAddress, PageIndex>,
@@ -96,14 +101,15 @@ struct HeaderCache {
 
 /// The address of a page: its segment's number, and its offset in bytes.
 type PageAddress = (u64, u64);
-/// The offset and header of consecutive pages, from one sparse-index entry on.
+/// The offsets and headers of consecutive pages of one segment.
 type PageIndex = Vec<(u64, FrameHeader)>;
 
 #[derive(Default)]
 struct FileSet {
-    /// The segments, oldest first. Each is read only up to the position at which the next begins.
+    /// The segments, oldest first. A file may have extra data at its end, so each segment is read
+    /// only up to the history position at which the next one begins.
     files: VecDeque<Segment>,
-    /// The addresses of some of the pages that were written since the history was opened, in order.
+    /// The locations of some pages, in order. It covers only pages written since the last restart.
     sparse_index: VecDeque<(PageAddress, HistoryPosition)>,
     /// The pages that have not been written yet. They follow those in the segments.
     pending: VecDeque<Page>,
@@ -116,17 +122,18 @@ struct FileSet {
     is_full: bool,
     /// The numbers of the segments whose files are still to be removed.
     dropped: Vec<u64>,
-    /// The segment that retention dropped last. The next segment overwrites its file, because
-    /// allocating new pages in the kernel's page cache costs several times as much. A file may
-    /// therefore end with stale bytes.
+    /// The segment that was dropped last, whose file the next segment will overwrite. That is
+    /// several times cheaper than writing a new file, for which the kernel must allocate cache
+    /// memory. A segment's file may therefore end with stale bytes.
     recycled: Option<Segment>,
     retention: Retention,
-    /// The time up to which retention has dropped pages, and the time of the newest page, in
-    /// microseconds since 1970.
+    /// The time span of the history, in microseconds since 1970. The first number is the time up to
+    /// which old pages were dropped (0 if none were), and the second is the time of the newest
+    /// page.
     times_us: (u64, u64),
-    /// The revision of the latest compaction.
+    /// The revision up to which clients have compacted the history.
     compacted: Revision,
-    /// The oldest revision at which a list is in progress.
+    /// The oldest revision that a list in progress is reading.
     listed: Option<Revision>,
     /// When the last warning was logged that the disk is too small for the history, in seconds
     /// since 1970.
@@ -136,11 +143,13 @@ struct FileSet {
     truncations: u64,
     /// Whether the last read has failed.
     is_failing: bool,
-    /// Where the pages of the newest segment end.
+    /// The position after the last page that was written to a segment.
     written_to: EntryOffset,
-    /// The segments that the running scrub checks, except those whose number a backfill has reused.
+    /// The segments that the running scrub (a background check for corruption) is reading. A number
+    /// is removed if a backfill reuses it, because a finding would then concern the old file.
     scrubbed: Vec<u64>,
-    /// The paths of the files that reads have found corrupt, until they are taken for a report.
+    /// The paths of the files that reads have found corrupt, until `take_corrupt_files` returns
+    /// them.
     unreported: BTreeSet<String>,
 }
 
@@ -156,8 +165,8 @@ struct Segment {
     /// Whether pages may be appended. False for a segment written before a restart.
     is_open: bool,
     synced_bytes: u64,
-    /// When the file was created, in seconds since 1970. A recycled file keeps its time. It is 0
-    /// for a file created before a restart.
+    /// When the file was created, in seconds since 1970. Recycling a file doesn't change this time.
+    /// It is 0 for a file created before a restart.
     created_s: u64,
     /// When the segment's last page was written, in seconds since 1970. `u64::MAX` if that is
     /// unknown.
@@ -165,9 +174,9 @@ struct Segment {
 }
 
 impl<D: Disk + Clone> HistoryFiles<D> {
-    /// Opens the history of the state with this applied slot and state hash, and retains about
-    /// `max_bytes` of it. `wake_writer` is called whenever [`HistoryFiles::write`] has work. A
-    /// failed call can be retried.
+    /// Opens the history that belongs to a recovered state. `applied` is the state's slot, and
+    /// `chain` is its state hash. About `max_bytes` of history are retained. `wake_writer` is
+    /// called whenever [`HistoryFiles::write`] has work. If opening fails, it can be retried.
     pub fn open(
         mut disk: D,
         (applied, chain): (Slot, u64),
@@ -203,8 +212,9 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 resume.is_some() && file_set.files.front().is_none_or(|next| from.spot <= next.from.spot)
             };
             let bytes = file.size()?;
-            // A segment's changes are no newer than the start of the next segment with a known
-            // time.
+            // The time at which this segment was written isn't stored. As an upper bound, use the
+            // time at which the next segment begins, or that segment's own bound if the time is
+            // unknown.
             let written_s = file_set.files.front().map_or(u64::MAX, |next| match next.from.time_us {
                 0 => next.written_s,
                 time_us => time_us.div_ceil(1_000_000),
@@ -225,8 +235,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             }
         }
 
-        // Make the removals durable. Otherwise the segments of a different history could reappear
-        // next to new pages after a power loss.
+        // Make the removals durable. Otherwise a power loss could bring back segments that don't
+        // belong to this state, and they would be mixed with new ones.
         if !file_set.dropped.is_empty() {
             file_set.dropped.drain(..).try_for_each(|number| disk.remove(&segment_name(number)))?;
             disk.sync_directory()?;
@@ -274,8 +284,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         self.is_packing.store(version >= Some(ClusterVersion::V3), Relaxed);
     }
 
-    /// Makes the learner sleep in `pause` while the writer is far behind, so that no history is
-    /// dropped. This is needed because a single slot of deletes may append gigabytes.
+    /// Makes the learner sleep, by calling `pause`, while the writer is far behind. Without that, a
+    /// single slot of deletes could append gigabytes at once, and pages would have to be dropped.
     #[must_use]
     pub fn pausing_with(self, pause: fn(Duration)) -> HistoryFiles<D> {
         HistoryFiles { pause, ..self }
@@ -289,7 +299,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         };
         let Some((offset, frame)) = self.find_frame(&file, address, start)? else { return Ok(None) };
         let page = frame.read_page(&file, offset)?;
-        // The file may have been recycled in the meantime.
+        // Check that it is still the expected page, because the file may have been recycled.
         Ok(page.filter(|page| page.head == frame.page && start.is_at_or_after(frame.page.from)))
     }
 
@@ -322,7 +332,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
 }
 
 impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
-    /// Returns a scrub target for each segment, which covers the pages written so far.
+    /// Lists the segments for a scrub to check. Each is checked up to the last page written so far.
     #[doc(hidden)]
     pub fn scrub_targets(&self) -> Vec<ScrubTarget> {
         let mut file_set = lock(&self.file_set);
@@ -333,8 +343,9 @@ impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
         file_set.scrubbed.iter().zip(ends).map(target).collect()
     }
 
-    /// Drops the corrupt segment `name` and all older ones, because the history must have no gaps
-    /// (D9). A backfill may then fetch that part again. Returns false if the segment isn't in use.
+    /// Drops the corrupt segment `name` and all older ones, because the history must have no gaps.
+    /// The dropped pages may later be fetched from a peer. Returns false if the segment isn't in
+    /// use.
     #[doc(hidden)]
     pub fn on_corrupt_file(&self, name: &str) -> bool {
         let mut file_set = lock(&self.file_set);
@@ -349,7 +360,7 @@ impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
         true
     }
 
-    /// The files that reads have found corrupt since the last call. They are out of use already.
+    /// The files that reads have found corrupt since the last call. They are no longer used.
     #[doc(hidden)]
     pub fn take_corrupt_files(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.file_set).unreported).into_iter().collect()
@@ -535,8 +546,9 @@ impl FileSet {
         self.pending.get(place).filter(|page| start.is_at_or_after(page.head.from))
     }
 
-    /// The address from which to search for `start`: the closest sparse-index entry at or before it
-    /// in its segment, or else the start of that segment. `None` if no segment contains `start`.
+    /// The address from which to search forwards for `start`. This is the closest sparse-index
+    /// entry that isn't after `start`. If the segment has no such entry, it is the beginning of the
+    /// segment. `None` if no segment contains `start`.
     fn address_before(&self, start: SeekTarget) -> Option<PageAddress> {
         let files = self.files.partition_point(|file| start.is_at_or_after(file.from));
         let number = self.files[files.checked_sub(1)?].number;
@@ -547,8 +559,9 @@ impl FileSet {
         known.max(Some((number, 0)))
     }
 
-    /// Whether more than `max_bytes` are pending, and the budget for waiting isn't used up. Charges
-    /// `waited_ms` to that budget.
+    /// Whether the learner must wait for the writer. It must if more than `max_bytes` are pending,
+    /// unless it has already waited too long (see `backpressure.rs`). Adds `waited_ms` to the time
+    /// waited.
     fn must_wait(&mut self, max_bytes: u64, waited_ms: u64) -> bool {
         self.pending_bytes > max_bytes
             && self.backpressure.may_wait(waited_ms, self.retention.lowest().is_some())

@@ -1,5 +1,7 @@
-//! What a scrub needs from an engine: the files of its last checkpoint, and a record of those that
-//! are corrupt (I12). The checkpoint writer updates both from its own thread.
+//! The interface between a storage engine and a *scrub*, which is a background check for corrupt
+//! files (invariant I12 of the specification). The engine lists the files of its last checkpoint,
+//! and records those that the scrub finds corrupt. The checkpoint writer updates both lists from
+//! its own thread.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read};
@@ -17,7 +19,8 @@ pub enum Remedy {
     /// The next checkpoint rewrites the file from memory, even if no slot was applied since the
     /// last checkpoint.
     Checkpoint,
-    /// The file's contents aren't in memory, so a peer's snapshot must replace the store.
+    /// The file's contents aren't in memory, so the learner must replace its state with a peer's
+    /// snapshot.
     Snapshot,
 }
 
@@ -30,19 +33,21 @@ pub trait Integrity: Send {
     /// use.
     fn on_corrupt_file(&self, name: &str) -> bool;
 
-    /// The name and remedy of the worst corrupt file, until its replacement is durable.
+    /// The name and remedy of a corrupt file whose replacement isn't durable yet. If there are
+    /// several, a file that needs a snapshot takes precedence.
     fn corruption(&self) -> Option<(String, Remedy)>;
 }
 
-/// The former names of the checkpoint files that are in quarantine in `directory`.
+/// The original names of the checkpoint files in `directory` that were quarantined, which means
+/// renamed because they are corrupt.
 pub fn quarantined_checkpoints(directory: &Path) -> BTreeSet<String> {
-    // If the directory can't be listed, opening it fails too.
+    // Ignore an error here. The caller reports it when it opens the directory.
     let names = data_dir::names(directory).unwrap_or_default();
     let former = names.iter().filter_map(|name| name.strip_prefix(QUARANTINE_PREFIX));
     former.filter(|name| checkpoint_number(name).is_some()).map(String::from).collect()
 }
 
-/// The result of a verifier whose check has this outcome.
+/// Returns a checksum error unless `is_intact` is true.
 pub(crate) fn ensure_intact(is_intact: bool) -> io::Result<()> {
     if is_intact { Ok(()) } else { Err(mismatch()) }
 }

@@ -1,27 +1,29 @@
-//! The disk engine: [`DiskStorage`] implements [`Storage`](synod_store::Storage) on fjall's LSM
-//! tree.
+//! The disk engine: [`DiskStorage`] implements [`Storage`](synod_store::Storage) on an LSM tree.
+//! The tree comes from the crate `lsm-tree`, which is a part of the fjall database.
 //!
-//! The engine writes to disk only in checkpoints. Between them, writes collect in an in-memory
-//! overlay, which plays the part of a memtable. A checkpoint freezes the overlay, and the state
-//! machine continues with a new one. Another thread then flushes the frozen overlay together with
-//! the sessions, applied slot, state hash and revision, as one atomic, synced batch
-//! ([`Flusher::write_checkpoint`]). A read tries the overlay, then the frozen overlay, then the
-//! tree. The tree therefore always holds exactly one checkpoint, which is the complete state at one
-//! slot (I10).
+//! The engine writes to disk only in checkpoints. Between them, writes collect in memory, in an
+//! *overlay*, which plays the part of a memtable. A checkpoint *freezes* the overlay, and the state
+//! machine continues with a new, *live* one. A read tries the live overlay, then the frozen one,
+//! and then the tree.
 //!
-//! The engine uses only the `lsm-tree` crate, and not fjall's database layer. If that layer's
-//! journal is corrupt, it replays the part before the corruption over newer tables, which yields a
-//! wrong state. Here every batch is ingested as new tables, which a manifest lists, so a crash
-//! leaves either the last checkpoint or the new one. `lsm-tree` doesn't verify all of its
-//! checksums, so `manifest.rs` does that before the tree is opened.
+//! Another thread writes the frozen overlay to the tree ([`Flusher::write_checkpoint`]). The same
+//! atomic, synced write also stores the sessions, applied slot, state hash and revision. The tree
+//! therefore always holds the complete state at one slot (invariant I10 of the specification).
 //!
-//! Until the first checkpoint is written, the tree's contents aren't a valid state, and [`open`]
-//! clears them. This lets a snapshot transfer that is larger than memory spill its keys into a new
-//! tree as they arrive.
+//! The engine doesn't use fjall's database layer, because its journal is unsafe here. If that
+//! journal is corrupt, fjall replays its intact beginning over newer data, which yields a wrong
+//! state. Instead, each checkpoint is added to the tree as new table files. It takes effect when a
+//! new manifest lists those files, so a crash leaves either the old checkpoint or the new one.
+//! `lsm-tree` doesn't verify all of its checksums, so `manifest.rs` does that before the tree is
+//! opened.
 //!
-//! Each block of the tree has a checksum, and so has each record. If a read finds corruption, the
-//! process stops and leaves a marker file, so that the next start refuses the store (S3). A corrupt
-//! value is never served.
+//! There is one exception to writing only in checkpoints. A peer's snapshot may be larger than
+//! memory, so its keys are *spilled* into a new tree as they arrive. That tree holds no valid state
+//! until its first checkpoint is written, and [`open`] clears it after a crash.
+//!
+//! Each block of the tree has a checksum, and so has each record, so a corrupt value is never
+//! served. If a read finds corruption, the process leaves a marker file and stops. The marker makes
+//! the next start refuse the tree (rule S3).
 //!
 //! The submodules use these terms:
 //!

@@ -1,17 +1,19 @@
-//! The format of a checkpoint file, which holds either a complete snapshot of the state (I10) or a
-//! delta on the previous checkpoint. Checksums cover every byte, so corruption is detected (I12).
+//! The format of the memory engine's checkpoint files. A *full* checkpoint holds the complete state
+//! at one slot. An *incremental* one holds the changes since the previous checkpoint, which is its
+//! *base*. A file consists of a header, any number of chunks, and an end mark:
 //!
 //! ```text
-//! header  magic, format, kind, learner, cluster, number, number of the checkpoint below it
-//!         (0: none), checksum
-//! chunk   length, checksum over number, offset and bytes; the bytes of a chunk of the snapshot
-//! end     a length that no chunk has, checksum over number, offset, chunks and bytes so far;
-//!         chunks and bytes so far
+//! header    magic, format, whether it is incremental, learner, cluster,
+//!           checkpoint number, number of the base (0 if none), checksum
+//! chunk     length, checksum, a piece of the encoded state
+//! end mark  0xffffffff instead of a length, checksum, number of chunks, offset of the end mark
 //! ```
 //!
-//! A file that was truncated, modified or swapped with another is refused, and the error gives the
-//! offset. Numbers are little-endian. The parent module handles file names, directories and syncs.
-//! `synod-store` decodes and checks the contents of the chunks.
+//! Checksums cover every byte. A file that was truncated, modified or swapped with another is
+//! therefore refused, and the error gives the offset (invariant I12 of the specification).
+//!
+//! Numbers are little-endian. The parent module handles file names and directories. `synod-store`
+//! decodes and checks the contents of the chunks.
 
 use std::io::{IoSlice, Read};
 
@@ -24,20 +26,21 @@ use crate::integrity::{ensure_intact, hash_all};
 
 const MAGIC: [u8; 8] = *b"synodckp";
 const FORMAT: u32 = 1;
-/// The format from cluster version 3 on. It differs only in this number, which makes older releases
-/// refuse the file.
+/// The format number from cluster version 3 on. The layout is the same as in `FORMAT`. The new
+/// number only makes older releases refuse the file.
 const UPGRADED_FORMAT: u32 = 2;
 const HEADER_BYTES: usize = 8 + 4 + 1 + 2 + 16 + 8 + 8 + 8;
 const FRAME_BYTES: usize = 4 + 8;
 const END: u32 = u32::MAX;
 const END_BYTES: usize = 16;
-/// The size of a disk block. Whole blocks bypass the page cache, because they won't be read soon.
+/// The size of a disk block. Data is written in whole blocks, so that it can bypass the page cache.
+/// It won't be read again soon.
 const PAGE_BYTES: usize = 4 << 10;
 /// Data is buffered until it reaches this size, and is then written.
 const BUFFER_BYTES: usize = 64 << 10;
 /// The buffer size after `Writer::hurry`.
 const HURRIED_BUFFER_BYTES: usize = 2 << 20;
-/// The maximum size of a chunk, which exceeds that of the largest possible record.
+/// The maximum size of a chunk. The largest possible record fits into it.
 const MAX_CHUNK_BYTES: u32 = 1 << 30;
 
 /// The header of a checkpoint file.
@@ -119,14 +122,15 @@ impl FileHeader {
     }
 }
 
-/// Splits the first bytes of a file into its header and the unchecked beginning of its first chunk.
+/// Splits the first bytes of a file into its header and the beginning of its first chunk. The
+/// chunk's checksum isn't verified.
 pub(super) fn peek(start: &[u8]) -> Option<(FileHeader, &[u8])> {
     let (header, rest) = start.split_first_chunk()?;
     Some((FileHeader::read(header).ok()?, rest.get(FRAME_BYTES..)?))
 }
 
-/// The checksum of the bytes at `offset` of checkpoint `number`. It covers both numbers, which
-/// detects misdirected writes.
+/// The checksum of the `bytes` at `offset` in checkpoint `number`. It also depends on `number` and
+/// `offset`, so that data in the wrong file or at the wrong place is detected.
 fn checksum(number: u64, offset: u64, bytes: &[u8]) -> u64 {
     xxh3_64_with_seed(bytes, seed(number, offset))
 }
@@ -135,9 +139,9 @@ fn seed(number: u64, offset: u64) -> u64 {
     number.rotate_left(32) ^ offset
 }
 
-/// Checks every byte of checkpoint `number`. Unlike [`Reader`], this never buffers a whole chunk. A
-/// corrupt length could otherwise exhaust the memory of the process, which may hold the only intact
-/// copy of the state.
+/// Checks every byte of checkpoint `number` while the learner runs. Unlike [`Reader`], this never
+/// buffers a whole chunk, so that a corrupt length can't exhaust the memory. A crash would be
+/// serious here, because the process may hold the only intact copy of the state.
 pub(super) fn verify(number: u64, file: &mut dyn Read, size: u64) -> std::io::Result<()> {
     let mut header = [0; HEADER_BYTES];
     file.read_exact(&mut header)?;
@@ -165,7 +169,7 @@ pub(super) fn verify(number: u64, file: &mut dyn Read, size: u64) -> std::io::Re
 pub(crate) struct Writer<F> {
     file: F,
     number: u64,
-    /// The file offset of the next frame.
+    /// The file offset of the next frame, which is a chunk or the end mark.
     offset: u64,
     chunks: u64,
     /// The tail of the file that has not been written yet.
@@ -286,8 +290,7 @@ impl<F: DiskFile> Reader<F> {
         let bytes = if is_end { END_BYTES as u64 } else { u64::from(length) };
 
         let start = at + FRAME_BYTES as u64;
-        // Validate the length before allocating, so that a corrupt length can't exhaust memory
-        // (I14).
+        // Validate the length before allocating, so that a corrupt length can't exhaust memory.
         if (!is_end && length > MAX_CHUNK_BYTES) || start + bytes > self.size {
             return Err(FileError::Cut { offset: self.size });
         }

@@ -1,11 +1,13 @@
-//! Recovery from a directory of checkpoint files: finds the latest usable state, and the files that
-//! can't be used.
+//! Recovers the memory engine's state from a directory of checkpoint files. It finds the latest
+//! usable state, and the files that can't be used.
 //!
-//! A full checkpoint and the incremental ones after it are read in the order of their numbers. If a
-//! file is corrupt, it is quarantined, and the remaining files are read again. An older state is
-//! sufficient, because the learner gets the missing slots from the log or from a peer. Recovery is
-//! idempotent, so it may be interrupted (I16). An I/O error doesn't quarantine any file, and the
-//! caller retries.
+//! The state is in a *chain* of files: a full checkpoint, and the incremental ones after it. They
+//! are read in the order of their numbers. A corrupt file is *quarantined* (renamed), together with
+//! the files that build on it, and loading starts again with the remaining files. This yields an
+//! older state, and the learner gets the missing slots from the log or from a peer.
+//!
+//! An I/O error quarantines nothing, because the file may be intact. The caller retries. Recovery
+//! can be interrupted and repeated (invariant I16 of the specification).
 
 use std::io;
 use std::ops::ControlFlow;
@@ -74,8 +76,10 @@ pub(crate) trait Target {
     /// loading restarts after a corrupt file.
     fn start(&mut self, files: usize) -> Self::Storage;
 
-    /// Passes the next chunk to `loader`. Returning `Break` aborts the loading. `reread` returns a
-    /// chunk of an earlier file, given its index among all chunks since `start`.
+    /// Passes the next chunk to `loader`. Returning `Break` aborts the loading.
+    ///
+    /// The target can call `reread(n)` to get a chunk of an earlier file again. `n` counts the
+    /// chunks that were pushed since `start`, from 0.
     fn push(
         &mut self,
         loader: &mut SnapshotLoader<Self::Storage>,
@@ -157,7 +161,8 @@ pub(crate) fn recover<D: Disk>(
     }
 
     let mut numbers = checkpoint_numbers(&names);
-    // Never use a number twice, so that a renamed file never replaces another.
+    // Find the highest number in use, including those of quarantined files. If a number were
+    // reused, quarantining the new file would overwrite the old one.
     let quarantined =
         names.iter().filter_map(|name| checkpoint_number(name.strip_prefix(QUARANTINE_PREFIX)?));
     let number = numbers.iter().copied().chain(quarantined).max().unwrap_or(0);
@@ -177,8 +182,8 @@ pub(crate) fn recover<D: Disk>(
         }
         let LoadResult::Loaded(machine, chain) = loaded else { return Ok(None) };
 
-        // If the previous process was killed, file names may not be durable yet. Sync them before
-        // the slot is reported as synced.
+        // The previous process may have been killed before it synced the directory. Sync it now,
+        // because the learner is about to report the recovered state as durable.
         disk.sync_directory().map_err(CheckpointError::io("sync the directory"))?;
 
         let first = chain.first().map_or(0, |file| file.header.number);
@@ -252,9 +257,9 @@ pub(crate) fn read_into<D: Disk, T: Target>(
     }
 }
 
-/// Removes the corrupt file `first` from `numbers`, along with the files that build on it.
-/// Otherwise the whole chain would be loaded again for each of those. Returns the removed numbers,
-/// each with its reason.
+/// Removes the corrupt file `first` from `numbers`, along with the files that build on it. Returns
+/// the removed numbers, each with its reason. Rejecting these files one by one would load the chain
+/// again for each of them.
 fn reject_with_dependents<D: Disk>(
     disk: &mut D,
     first: u64,
@@ -390,8 +395,9 @@ impl<F: DiskFile> LoadedChunks<F> {
         let (index, offset) = self.positions[number];
         let file = &mut self.files[index];
 
-        // This error is attributed to the later file that is being loaded. Report it as unreadable
-        // instead of corrupt, so that the later file isn't quarantined (I12).
+        // The caller blames any error on the file that it is loading, but this error is in an
+        // earlier file. Report it as a read error instead of corruption, so that the wrong file
+        // isn't quarantined.
         file.reread(offset).map_err(|error| {
             if matches!(error, FileError::Unreadable(_)) {
                 return error;

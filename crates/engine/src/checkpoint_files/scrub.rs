@@ -1,5 +1,6 @@
-//! Implements [`Integrity`], the interface for scrubs, for a chain of checkpoint files. The repair
-//! for any corrupt file is a full checkpoint.
+//! Lets a scrub (a background check for corruption) check the memory engine's checkpoint files, by
+//! implementing [`Integrity`] for them. Any corrupt file is repaired by writing a new full
+//! checkpoint from memory.
 
 use std::sync::{Arc, Mutex};
 
@@ -19,8 +20,8 @@ struct Chain {
 }
 
 impl ChainIntegrity {
-    /// Sets the files to check. Call this when `files` are durable, and before the files that they
-    /// replace are removed.
+    /// Sets the files to check. Call this after `files` have become durable, but before the files
+    /// that they replace are removed. Otherwise a scrub could report a removed file as corrupt.
     pub(super) fn set_chain(&self, files: &[CheckpointFile]) {
         let Chain { numbers, corrupt } = &mut *lock(&self.0);
         *numbers = files.iter().map(|file| file.header.number).collect();

@@ -1,6 +1,6 @@
-//! Estimates the size of the latest checkpoint from the first bytes of its files, without loading
-//! it. Most of these bytes aren't verified against a checksum, so only recovery reliably determines
-//! which state the files hold.
+//! Estimates the size of the state in the memory engine's checkpoint files, without loading it.
+//! Only the first bytes of each file are read, and most of them aren't verified against a checksum.
+//! The result may therefore be wrong if a file is corrupt.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -22,7 +22,7 @@ const MIN_RECORD_BYTES: u64 = 32;
 pub(crate) struct Survey {
     /// The total size of the files.
     pub(crate) bytes: u64,
-    /// The highest number of keys in the state of any of the files.
+    /// The number of keys in the largest of the checkpointed states.
     pub(crate) keys: u64,
     pub(crate) newest: Option<NewestState>,
 }

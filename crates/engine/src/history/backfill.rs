@@ -1,10 +1,11 @@
-//! Backfills the history: writes older pages that were fetched from a peer in front of the oldest
-//! segment, as far as the retention limits allow.
+//! Backfills the history: extends it backwards with older changes that were fetched from a peer, as
+//! far as the retention limits allow. The changes come in *pages*, and are stored in numbered
+//! files, called *segments*.
 //!
-//! Each batch of pages becomes an ordinary segment with the next lower number, which earlier
-//! releases can read too. The file is renamed into place only after it is synced, so a crash leaves
-//! no gap in the history (I22). For retention, the segment's age is the age of its changes, not the
-//! time since it was fetched.
+//! Each batch of pages becomes an ordinary segment, so earlier releases can read it too. Its number
+//! is one below that of the oldest segment. The file gets its final name only after it is synced,
+//! so a crash leaves no gap in the history (invariant I22 of the specification). The segment
+//! expires according to the age of its changes, not the time at which it was fetched.
 
 use std::io::Result;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,8 +19,8 @@ use super::writer::{disk_share, frames};
 use super::{FileSet, HistoryFiles, Segment, UNFINISHED_FILE, WRITE_BYTES, if_exists, lock, segment_name};
 
 impl<D: Disk + Clone> HistoryFiles<D> {
-    /// Writes the pages that were prepended. Call this after each [`HistoryFiles::write`]. After a
-    /// failure, the next call tries again.
+    /// Writes the older pages that `prepend` has queued. Call this after each
+    /// [`HistoryFiles::write`]. After a failure, the next call tries again.
     #[doc(hidden)]
     pub fn write_older(&self, now_s: u64) -> Result<()> {
         if lock(&self.file_set).older.is_empty() {
@@ -47,13 +48,15 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let mut file_set = lock(&self.file_set);
         let next = *file_set.files.front()?;
 
-        // The history may have dropped its oldest pages in the meantime, which would leave a gap.
+        // Discard the fetched pages if they don't end where the history begins. That happens if the
+        // history has dropped its oldest segment in the meantime.
         if !file_set.older.first()?.ends_at(next.from) {
             file_set.older.clear();
             return None;
         }
 
-        // Some slots have no timestamp. The time of later slots is an upper bound for them.
+        // Find the time of the newest fetched page that has a timestamp. If none has one, use the
+        // time of the following segment as an upper bound.
         let newest_s = file_set.older.iter().find_map(time_s).unwrap_or(next.written_s).min(now_s);
         let count = if next.number == 0 { 0 } else { self.count_kept(&file_set, newest_s, capacity, now_s) };
         file_set.is_full |= count < file_set.older.len();
@@ -74,7 +77,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         Some((segment, pages))
     }
 
-    /// The number of prepended pages that fit the retention limits. `changed_s` is the time of the
+    /// The number of fetched pages that fit the retention limits. `changed_s` is the time of the
     /// newest of these pages, in seconds since 1970.
     fn count_kept(&self, file_set: &FileSet, mut changed_s: u64, capacity: Capacity, now_s: u64) -> usize {
         let FileSet { files, pending_bytes, older, .. } = file_set;
@@ -112,8 +115,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let mut bytes = 0;
         let mut synced_bytes = 0;
         for frame in frames(pages, 0, packer.as_mut()) {
-            // Sync in parts, because an acceptor's votes on the same disk would queue behind one
-            // large sync.
+            // Sync in small parts. An acceptor may share this disk, and one large sync would delay
+            // its votes.
             if bytes >= synced_bytes + WRITE_BYTES {
                 file.sync()?;
                 synced_bytes = bytes;
@@ -147,8 +150,8 @@ impl FileSet {
     fn record_prepended(&mut self, segment: Segment) {
         self.older.clear();
         if self.files.front().is_none_or(|next| next.number != segment.number + 1) {
-            // The following segment was dropped while this one was being written, which leaves a
-            // gap.
+            // The following segment was dropped while this one was being written. Drop this one
+            // too, because there would be a gap after it.
             self.dropped.push(segment.number);
             return;
         }

@@ -1,19 +1,21 @@
-//! Backpressure from the history's writer, like RocksDB's write stalls. A learner waits for a slow
-//! disk, so that its memory stays bounded (I14) without dropping pages that an archive may need
-//! (I23).
+//! Slows a learner down when the disk can't keep up with its history, like RocksDB's write stalls.
+//! The learner queues the history's changes in *pages*, and another thread writes them. Without
+//! waiting, the learner would have to let the queue grow without bound, or drop pages that an
+//! archive may need (invariants I14 and I23 of the specification).
 //!
-//! When the pages that wait to be written reach half of their limit, the learner stops applying at
-//! the next slot boundary, and keeps serving its clients. It blocks in the middle of a slot only if
-//! that single slot fills the other half.
+//! When the queue reaches half of its limit, the learner finishes the current slot and then stops
+//! applying, but keeps serving its clients. It blocks in the middle of a slot only if that single
+//! slot fills the other half.
 //!
-//! A disk that is full or hangs must not stop the learner. The waiting time therefore has a budget,
-//! which is refilled when the writer makes progress.
+//! A disk that is full or hangs must not stop the learner forever. So the learner has a budget of
+//! waiting time, which is refilled when the writer makes progress. When the budget is used up, the
+//! learner drops pages instead of waiting.
 
-/// The limit on pending bytes. The learner starts waiting at half of the limit. If it may not wait
-/// any longer, it drops the oldest pages that exceed the limit.
+/// The limit on the queued bytes. The learner starts waiting at half of the limit. Once its budget
+/// is used up, it drops the oldest pages to stay within the limit.
 pub(super) const MAX_PENDING_BYTES: u64 = 64 << 20;
-/// The limit in a process with little memory. Half of it fits one change with an old and a new
-/// value of the largest size.
+/// The limit in a process with little memory. The largest possible change, with its old and its new
+/// value, fits into half of this limit.
 pub(super) const MIN_PENDING_BYTES: u64 = 20 << 20;
 /// The length of one pause in the middle of a slot, in milliseconds.
 pub(super) const PAUSE_MS: u64 = 1;

@@ -1,20 +1,24 @@
-//! The encoding of a history page in a segment file. Each page is stored as one *frame*, which is
-//! either plain (format 1) or packed (format 2).
+//! The encoding of the history on disk. A *page* is a batch of consecutive changes, and a *segment*
+//! is a file of pages. Each page is stored as one *frame*, which is either plain (format 1) or
+//! packed (format 2).
 //!
-//! An update contains both its old and its new value, so a history of plain pages stores each value
-//! twice. Packing is LZ77 with the segment as its window, but it finds matches from the structure
-//! of the entries instead of searching or hashing values. An old value either equals the value that
-//! the key's previous change wrote, or may share a prefix and a suffix with the new value.
+//! An update contains both its old and its new value, so plain frames store each value twice. A
+//! packed frame replaces a repeated value by a *copy*, which is a reference to the same bytes
+//! elsewhere in the segment, as in LZ77. The bytes that aren't replaced are the *literals*.
+//! Repetitions are found without searching, because there are only two likely places:
+//!
+//! - The old value equals the new value of the key's previous change.
+//! - The old value may share a prefix and a suffix with the new value of the same change.
 //!
 //! ```text
-//! frame   magic, bytes of the frame, number of copies; the page's header; literals; copies
-//! copy    offset in the page's body, length, offset in the file
+//! packed frame  magic, size of the frame, number of copies, page header, literals, copies
+//! copy          offset in the page's body, length, offset of the source in the file
 //! ```
 //!
-//! Numbers have 8 bytes, and are little-endian. The literals are the body without the copied
-//! ranges. A copy refers only to literals in its own segment, so segments can be dropped
-//! independently. The checksum in the page's header covers the unpacked body, and therefore detects
-//! corruption in a frame and in the sources of its copies.
+//! Numbers have 8 bytes, and are little-endian. A copy refers only to literals in its own segment,
+//! so segments can be dropped independently. The checksum in the page's header covers the unpacked
+//! body. It therefore detects corruption both in the frame and in the bytes that its copies refer
+//! to.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -31,7 +35,8 @@ use super::if_exists;
 
 /// The magic number of a packed frame. Its last character is the format's version.
 const MAGIC: u64 = u64::from_le_bytes(*b"SYNODPG2");
-/// The size of three numbers, which is the size of a packed frame's prefix and of one copy.
+/// The size of three numbers. A packed frame begins with three numbers (its *prefix*), and each
+/// copy consists of three numbers.
 const TRIPLE_BYTES: usize = 3 * 8;
 /// Shorter ranges aren't replaced by a copy, because each copy costs an extra read.
 const MIN_COPY_BYTES: Cap<usize> = Cap::size(512, 25..=60);
@@ -166,7 +171,7 @@ pub(super) struct Frame<'a> {
     copies: Vec<u8>,
     /// Where the literals begin in the file if the page is packed.
     offset: u64,
-    /// The length of the body's prefix that the literals and copies cover so far.
+    /// The literals and copies so far cover the body up to this offset.
     covered: usize,
     /// The number of bytes of the body that copies have replaced.
     copied: usize,
@@ -209,14 +214,14 @@ impl<'a> Frame<'a> {
         part.as_ptr().addr() - self.page.body.as_ptr().addr()
     }
 
-    /// The file offset at which `part` is stored if the frame is packed. `part` must come after all
-    /// copies so far, and remain a literal.
+    /// The file offset at which `part` will be stored, if the frame ends up packed. `part` must lie
+    /// after all ranges that were replaced by copies so far, and must not be replaced itself.
     fn offset_in_file(&self, part: &[u8]) -> u64 {
         self.offset + (self.offset_in_body(part) - self.copied) as u64
     }
 
-    /// Replaces `part` by a reference to the file offset `source`, unless it is too short. `part`
-    /// must come after all copies so far.
+    /// Replaces `part` by a reference to the file offset `source`, unless `part` is too short.
+    /// `part` must lie after all ranges that were replaced so far.
     fn copy(&mut self, part: &[u8], source: u64) {
         if part.len() < MIN_COPY_BYTES.get() {
             return;
@@ -232,8 +237,9 @@ impl<'a> Frame<'a> {
 /// Packs the consecutive pages of one segment.
 #[derive(Default)]
 pub(super) struct Packer {
-    /// For the hash of each key, the metadata of its current record and the offset of its value in
-    /// the segment. The metadata shows whether a later change replaces exactly that record.
+    /// Where each key's current value is stored in the segment, by the hash of the key. The
+    /// record's metadata is kept too, to check that a later change's old value is exactly that
+    /// record.
     values: HashMap<u64, (KeyMetadata, u64)>,
 }
 
@@ -244,9 +250,10 @@ impl Packer {
         let (mut frame, PageHeader { from, to, bytes, .. }) = (Frame::plain(page, offset), page.head);
 
         // A page of small changes isn't worth scanning. Skipping it leaves stale entries in
-        // `values`, which the metadata check detects. That check can fail within one revision,
-        // where a key may have the same metadata twice. So the rest of a revision that began on an
-        // earlier page is always scanned.
+        // `values`, but those are ignored later because their metadata doesn't match.
+        //
+        // There is one exception: within a revision, a key may have the same metadata twice. So if
+        // a revision began on an earlier page, the rest of that revision is always scanned.
         let is_worthwhile = bytes / (2 * MIN_COPY_BYTES.get() as u64) >= to.revision.0 - from.revision.0;
         let mut written = Vec::new();
         for (_, entry) in page.entries().take_while(|(at, _)| is_worthwhile || at.revision == from.revision) {
@@ -256,7 +263,8 @@ impl Packer {
         }
 
         if frame.copies.is_empty() {
-            // A plain frame has no prefix, so correct the offsets that assumed one.
+            // The frame has no copies, so it is written as a plain frame, without a prefix. The
+            // offsets that were just recorded assumed a prefix, so correct them.
             written.sort_unstable();
             written.dedup();
             for key in written {

@@ -1,7 +1,8 @@
-//! Scratch files for the history's index, which maps keys to their changes. Each file holds one
-//! sorted run of the index that doesn't fit in memory.
+//! Scratch files for the history's index, which maps keys to their changes. The index may not fit
+//! in memory, so it is written out in sorted *runs*. Each run covers a stretch of the history, and
+//! has its own file.
 //!
-//! The files are never synced. They are removed together with the pages that they describe, or at
+//! The files are never synced. A run is removed when its stretch of the history is dropped, or at
 //! the next start. The index verifies the data that it reads, and rebuilds any run that is corrupt
 //! or missing.
 
@@ -25,7 +26,7 @@ pub(super) struct IndexFiles(Mutex<Runs>);
 
 #[derive(Default)]
 struct Runs {
-    /// For each run's number, the position at which the pages that the run describes end.
+    /// For each run's number, the position at which the run's stretch of the history ends.
     ends: BTreeMap<u64, EntryOffset>,
     unwritten: BTreeMap<u64, Bytes>,
     last_number: u64,
@@ -68,8 +69,8 @@ impl IndexFiles {
         Some(bytes.into())
     }
 
-    /// Writes the new runs, and removes the runs whose pages are all before `first`. After an
-    /// error, unwritten runs stay in memory until the next call.
+    /// Writes the new runs, and removes the runs that end at or before `first`, which is the start
+    /// of the history. After an error, unwritten runs stay in memory until the next call.
     pub(super) fn write(&self, disk: &mut impl Disk, first: EntryOffset) {
         let written = self.remove_before(disk, first).and_then(|()| self.write_new(disk));
         let was_failing = std::mem::replace(&mut lock(&self.0).is_failing, written.is_err());

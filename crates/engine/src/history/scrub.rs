@@ -1,5 +1,7 @@
-//! Scrubs a segment of the history: verifies its checksums to detect corruption (I12), even while
-//! pages are being appended to it.
+//! Scrubs a segment (one file of the history): verifies its checksums to detect corruption. This
+//! works even while the segment is being appended to.
+//!
+//! A segment is a sequence of *frames*, each of which encodes one *page* of changes.
 
 use std::cell::RefCell;
 use std::io::{ErrorKind, Read, Result};
@@ -44,9 +46,9 @@ fn verify(stream: &mut dyn Read, file: &impl DiskFile, end: EntryOffset) -> Resu
     }
 }
 
-/// Reads one frame from the scrub's stream, which bypasses the page cache. The frame's copies may
-/// refer to earlier bytes. Those have already been verified, so they are read from `file`, through
-/// the cache.
+/// Reads one frame from the scrub's stream, which bypasses the kernel's cache. A compressed frame
+/// may refer to earlier bytes of the file. The scrub has already verified those, so they are read
+/// from `file`, through the cache.
 struct StreamedFrame<'a, F> {
     stream: RefCell<&'a mut dyn Read>,
     file: &'a F,

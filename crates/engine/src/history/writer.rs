@@ -1,6 +1,7 @@
-//! The write path of the history. It appends pages to segments, syncs them so that they survive a
-//! restart (I22), and drops the oldest pages beyond the retention budget, except those that an
-//! archive still needs (I23).
+//! The write path of the history. The learner queues its changes in *pages*. This module appends
+//! them to files, called *segments*, and syncs them so that they survive a restart. It also drops
+//! the oldest pages when the history exceeds its budget, unless an archive still needs them. These
+//! are the invariants I22 and I23 of the specification.
 
 use std::io::Result;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,24 +18,26 @@ use super::{
     FileSet, HistoryFiles, INDEX_INTERVAL_BYTES, Segment, WRITE_BYTES, if_exists, lock, segment_name,
 };
 
-/// The upper bound on the size at which a segment is closed, in bytes.
+/// A segment is closed once its pages reach this size in bytes. A small history has smaller
+/// segments.
 const FILE_BYTES: Cap<u64> = Cap::size(64 << 20, 4_000..=40_000);
-/// The approximate maximum size of one write. Long writes let the kernel use fewer and larger pages
-/// in its cache.
+/// The approximate maximum size of one write. Long writes are cheaper, because the kernel can cache
+/// them in fewer and larger pieces.
 const RUN_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=3_000);
-/// A history that turns over completely within this many microseconds isn't synced, unless an
-/// archive needs it. Syncing would slow the disk under the highest load, and would protect only
+/// If the whole history spans less than this many microseconds, it isn't synced, unless an archive
+/// needs it. The load is then very high, so syncs would be costly, and they would protect only
 /// seconds of history from a power loss.
 const SHORT_LIVED_US: u64 = 60_000_000;
-/// A file older than this many seconds isn't recycled. By default, Linux writes a file back 30 s
-/// after its first change, and an acceptor's votes would then queue behind the whole history. A
-/// file that is removed earlier never reaches the disk.
+/// The file of a dropped segment may be *recycled*, which means that the next segment overwrites
+/// it. A file older than this many seconds is removed instead, so that its data never reaches the
+/// disk. By default, Linux writes a file back 30 s after its first change. If it did that for the
+/// whole history, the votes of an acceptor on the same disk would be delayed.
 const MAX_REUSE_AGE_S: u64 = 15;
-/// The number of expired segments that one write removes. It is limited because pending pages have
-/// to wait during the removals.
+/// The maximum number of expired segments that one write removes. It is limited because the queued
+/// pages aren't written during the removals.
 const MAX_REMOVALS: usize = 4;
-/// The lowest number for the first segment of a history that doesn't start at the first slot. Lower
-/// numbers are reserved for a backfill.
+/// If a history doesn't start at the first slot, its first segment gets at least this number. That
+/// leaves the lower numbers for older segments, which may be fetched from a peer later.
 const NUMBERS_FOR_BACKFILL: u64 = 1_000_000_000;
 
 /// How much history is retained.
@@ -73,8 +76,9 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         };
 
         if dropped.len() >= MAX_REMOVALS - 1 {
-            // `trim` may have stopped at `MAX_REMOVALS`, so more segments may have expired. The
-            // threshold is one lower because one of the segments may have been kept for recycling.
+            // `trim` may have stopped at `MAX_REMOVALS`, so schedule another write for the
+            // remaining expired segments. Compare with one less, because a segment that is kept for
+            // recycling isn't in `dropped`.
             (self.wake_writer)();
         }
         for number in dropped {
@@ -141,8 +145,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         Ok(())
     }
 
-    /// Writes all pages, and makes them durable. The sync is skipped while the whole history turns
-    /// over within a minute and no archive needs it.
+    /// Writes all pages, and makes them durable. The sync is skipped if the whole history spans
+    /// less than a minute, unless an archive needs it.
     pub fn sync(&self, now_s: u64) -> Result<()> {
         self.write(now_s)?;
         self.sync_segments(1)?;
@@ -154,8 +158,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     }
 
     /// Syncs the written pages about a megabyte at a time, like RocksDB's `bytes_per_sync`. Call
-    /// this after each write. Otherwise the next checkpoint, or the kernel, flushes everything at
-    /// once, and an acceptor's votes on the same disk queue behind that flush.
+    /// this after each write. Otherwise the next checkpoint, or the kernel, would flush everything
+    /// at once, and delay the votes of an acceptor on the same disk.
     pub fn write_back(&self, _now_s: u64) -> Result<()> {
         self.sync_segments(WRITE_BYTES / 2)
     }
@@ -200,7 +204,7 @@ pub(super) fn frames<'a>(
     pages.iter().map(frame).collect()
 }
 
-/// The number of pages that begin within the first `max_bytes`, and at least one.
+/// The number of pages that begin within the first `max_bytes`. The result is at least 1.
 fn pages_within(pages: &[Page], max_bytes: u64) -> usize {
     let starts = pages.iter().scan(0, |bytes, page| Some(std::mem::replace(bytes, *bytes + page.head.bytes)));
     starts.take_while(|start| *start < max_bytes).count().max(1)
@@ -219,15 +223,18 @@ impl FileSet {
         oldest_us > 0 && newest_us < oldest_us + SHORT_LIVED_US && self.retention.lowest().is_none()
     }
 
-    /// Drops the oldest pages that exceed the budget. Young pages, and pages that an archive or a
-    /// list in progress needs, are retained as long as the history is no larger than the free disk
-    /// space. Except for an archive, they must also fit `disk_share`. Returns the size of the
-    /// remaining pages.
+    /// Drops the oldest pages that exceed the budget, and returns the size of the remaining pages.
+    /// Some pages are kept beyond the budget, as long as the history is no larger than the free
+    /// disk space:
+    ///
+    /// - Pages that an archive needs.
+    /// - Pages younger than `min_age_s`, and pages that a list (a paginated range read) in progress
+    ///   needs. For these, the history must also fit into `disk_share`.
     fn trim(&mut self, Budget { bytes: max_bytes, min_age_s, capacity }: Budget, now_s: u64) -> u64 {
         let (mut bytes, mut disk_bytes) = (self.pending_bytes, self.pending_bytes);
         for file in &mut self.files {
-            // The time is unknown (`u64::MAX`) after a restart, and in the future if the clock was
-            // set back.
+            // Replace a time in the future by the current time. It is either `u64::MAX`, which
+            // stands for unknown after a restart, or the clock was set back.
             file.written_s = file.written_s.min(now_s);
             (bytes, disk_bytes) = (bytes + file.page_bytes, disk_bytes + file.bytes);
         }
@@ -255,11 +262,11 @@ impl FileSet {
 
             let mut is_early = is_needed_by_archive || is_needed_by_list;
             if min_age_s > 0 {
-                // The changes at the compaction revision itself are kept, because a watch may start
-                // there.
+                // A segment that a client has compacted doesn't count as young. The changes at the
+                // compaction revision itself aren't compacted, because a watch may start there.
                 let is_young = now_s - written_s < min_age_s && next.revision >= self.compacted;
-                // Segments of a long history are large, so dropping one could leave less than
-                // `max_bytes`.
+                // Keep at least `max_bytes`. Retaining by age makes the segments large, so dropping
+                // one could leave less than that.
                 let is_needed = bytes - oldest_bytes < max_bytes;
                 if fits && (is_young || is_needed || removals >= MAX_REMOVALS) {
                     break;
@@ -281,7 +288,8 @@ impl FileSet {
             self.is_full = true;
             match self.files.pop_front() {
                 Some(oldest) => {
-                    // An oversized file is not recycled, since it would never shrink.
+                    // Recycle the file only if the history turns over quickly, and the file is
+                    // neither old nor oversized. Recycling never shrinks a file.
                     let is_useful = self.is_short_lived()
                         && oldest.bytes <= max_bytes / 6
                         && now_s < oldest.created_s + MAX_REUSE_AGE_S;

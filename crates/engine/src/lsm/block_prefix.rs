@@ -1,12 +1,12 @@
-//! Reads a small record without the large value that shares its block.
+//! Reads a small record from an LSM table, without reading the large value that shares its block.
 //!
 //! `lsm-tree` ends a block after the record that fills it, and has no way to end a block earlier. A
 //! large value is therefore always the last record of its block, and all other records are in the
-//! block's first few kilobytes. This module reads and caches only that prefix.
+//! block's first few kilobytes. This module reads and caches only that part, the block's *prefix*.
 //!
-//! A prefix can't be verified against the block's checksum. A record is therefore returned only if
-//! its own checksum matches its key and value, so that corrupt data is never served (S3). In every
-//! other case, including errors, the caller reads the whole block. This module relies on the
+//! The block's checksum can't be verified from a prefix. But each record has a checksum of its own,
+//! and is returned only if that matches, so corrupt data is never served. If the record isn't
+//! found, or anything fails, the caller reads the whole block. This module relies on the
 //! [internals](super::internals) of `lsm-tree`.
 
 use std::fs::File;
@@ -22,10 +22,11 @@ use lsm_tree::{CompressionType, SeqNo, ValueType};
 use super::encoding;
 use super::internals::{self, InternalValue, Table};
 
-/// The size of a prefix. It fits a block of the usual size, including the headers of its entries.
+/// The size of a prefix. A block of the usual size (4 KiB) fits into it, including the headers of
+/// its entries.
 const PREFIX_BYTES: usize = 6 << 10;
-/// Every 16th entry is a restart point, which stores its whole key. The entries after it omit the
-/// prefix that they share with that key.
+/// Every 16th entry of a block is a restart point, which stores its whole key. The entries after it
+/// omit the leading bytes that their keys share with that key.
 const RESTART_INTERVAL: usize = 16;
 
 /// Returns the record of `key`, if it is in the prefix of its block. `None` doesn't mean that the
@@ -64,8 +65,8 @@ fn whole_block(table: &Table, handle: BlockHandle) -> Option<Block> {
     cached(table, handle, |file| Block::from_file(file, handle, CompressionType::None).ok())
 }
 
-/// Looks up a block in the tree's cache, and reads it on a miss. It uses a different tree id, so
-/// that `lsm-tree` never mistakes a cached prefix for a whole block.
+/// Looks up a block in the tree's cache, and reads it on a miss. The cache key has a fake tree id,
+/// so that `lsm-tree` never finds a cached prefix and mistakes it for a whole block.
 fn cached(table: &Table, handle: BlockHandle, read: impl FnOnce(&File) -> Option<Block>) -> Option<Block> {
     let id = GlobalTableId::from((u64::MAX, table.id()));
     table.cache.get_block(id, handle.offset()).or_else(|| {
@@ -76,8 +77,8 @@ fn cached(table: &Table, handle: BlockHandle, read: impl FnOnce(&File) -> Option
 }
 
 fn read_prefix(file: &File, handle: BlockHandle, is_compressed: bool) -> Option<Block> {
-    // LZ4 stores the length of a run of literals before the literals, which takes one byte for
-    // every 255 literals.
+    // Read a little more than the prefix. In LZ4, a large incompressible value is preceded by its
+    // length, which takes one byte for every 255 bytes of the value.
     let size = handle.size() as usize;
     let mut stored = vec![0; size.min(PREFIX_BYTES + size / 255)];
     file.read_exact_at(&mut stored, handle.offset().0).ok()?;
@@ -92,7 +93,8 @@ fn read_prefix(file: &File, handle: BlockHandle, is_compressed: bool) -> Option<
     }
     data.truncate(PREFIX_BYTES);
 
-    // The cache uses this length as the block's size.
+    // Set the header's length to that of the prefix, because the cache counts it as the entry's
+    // size.
     Some(Block { header: Header { uncompressed_length: data.len() as u32, ..header }, data: data.into() })
 }
 

@@ -1,10 +1,13 @@
-//! Loads a new store from sorted runs of changes, in which later runs override earlier ones. This
-//! is an external merge sort whose runs are the tree's tables. Only one batch is in memory at a
-//! time (I14).
+//! Fills a new store (the disk engine's LSM tree) with the contents of the memory engine's
+//! checkpoint files. The input is a series of *runs*: sequences of changes that are sorted by key.
+//! Later runs override earlier ones.
+//!
+//! The changes are written in batches, and only one batch is in memory at a time. Each batch
+//! becomes new tables (SSTables), which the tree merges, as in an external merge sort.
 //!
 //! Client requests may be waiting for the load, so it does as little as possible. It looks up no
-//! keys. Building the key index, and all merges that reads don't depend on, are left to the store's
-//! own threads.
+//! keys, doesn't build the key index, and skips most merges. The store's background threads do that
+//! work later.
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -24,9 +27,11 @@ use super::tree::{self, Tree};
 
 /// The approximate memory overhead of one write in a batch, in addition to its key and value.
 const WRITE_BYTES: u64 = 128;
-/// A larger batch would become several tables anyway.
+/// The maximum size of a batch. A larger one would gain nothing, because it would be split into
+/// several tables.
 const MAX_BATCH_BYTES: u64 = 64 << 20;
-/// No block is read twice, so a larger cache would gain nothing.
+/// The maximum size of the block cache. No block is read twice, so a larger cache would gain
+/// nothing.
 const MAX_CACHE_BYTES: u64 = 1 << 20;
 
 pub(super) struct BulkLoad {
@@ -76,8 +81,8 @@ impl BulkLoad {
     pub(super) fn push(&mut self, part: SplitPart<'_>) -> Result<(), EngineError> {
         match part {
             SplitPart::Version(version) => {
-                // Compression is safe already, because no release reads this store until an `owner`
-                // file with that format names it.
+                // It is safe to compress right away. The store is used only once the `owner` file
+                // names it, and releases that can't read compressed tables will refuse that file.
                 if StoreFormat::of(Some(version)) == StoreFormat::Compressed {
                     self.tree.allow_compression();
                     self.tree.request_compression();
@@ -96,8 +101,9 @@ impl BulkLoad {
     }
 
     fn add(&mut self, (key, value): Write) -> Result<(), EngineError> {
-        // Short runs share a batch. A run that spans several batches doesn't share its last batch
-        // with the next run, so that the run's tables don't overlap.
+        // A key that is out of order begins the next run. Short runs may share a batch. But if a
+        // run spans several batches, end its last batch here. Keys of the next run would make that
+        // batch's tables overlap the run's earlier tables.
         let is_next_run = self.batch.last().is_some_and(|(last, _)| *last >= key);
         let is_full = self.batch_bytes >= self.options.spill_bytes.min(MAX_BATCH_BYTES);
         if is_full || (is_next_run && self.continues_run) {
@@ -116,8 +122,8 @@ impl BulkLoad {
             return Ok(());
         }
 
-        // Keep the newest write of each key. It comes first after the reversal, and the sort is
-        // stable.
+        // Keep only the newest write of each key. Reversing puts it before the older ones, the
+        // stable sort keeps it there, and `dedup_by` keeps the first.
         self.batch.reverse();
         self.batch.sort_by(|(one, _), (other, _)| one.cmp(other));
         self.batch.dedup_by(|(one, _), (other, _)| one == other);
@@ -127,8 +133,9 @@ impl BulkLoad {
         self.tree.write(self.batch.drain(..))?;
         self.batch_bytes = 0;
 
-        // The first run's tables move to the last level without being rewritten. Later runs need a
-        // real merge, which the check for free space before the conversion doesn't include.
+        // Merging the first run is free, because its tables just move to the last level. Merging
+        // later runs rewrites tables, and needs disk space that wasn't reserved for the load. So
+        // merge those only if there is a backlog and plenty of free space.
         if self.ended_runs == 0
             || (self.tree.has_backlog() && free_bytes(&self.folder) > 2 * self.tree.bytes())
         {
@@ -143,7 +150,7 @@ impl BulkLoad {
     pub(super) fn finish(mut self, keys: u64) -> Result<(), EngineError> {
         self.write_batch()?;
 
-        // An empty chain of checkpoint files has no state.
+        // If there were no checkpoint files, there is no state. Leave the store without a header.
         let chunks = self.metadata.chunks();
         if chunks == 0 {
             return Ok(());

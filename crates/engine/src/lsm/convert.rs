@@ -1,18 +1,21 @@
-//! Converts the memory engine's checkpoints into a store of the disk engine. A crash at any step
-//! leaves one complete state (I16). The history isn't touched.
+//! Converts the memory engine's checkpoint files into a *store*, which is the disk engine's
+//! directory with an LSM tree. The learner's history isn't touched.
 //!
-//! | step | the state is in | what release 0.1.3 does after a crash |
+//! A crash at any step leaves one complete state (invariant I16 of the specification). The last
+//! column shows what happens if the learner is downgraded after such a crash.
+//!
+//! | step | the state is in | what release 0.1.3 does with the directory |
 //! |---|---|---|
 //! | 1. Check the free space. | the checkpoints | opens them |
-//! | 2. Write a store into `converting`, and sync it. | the checkpoints | opens them |
+//! | 2. Write a store into the directory `converting`, and sync it. | the checkpoints | opens them |
 //! | 3. Reopen that store, and verify all of it. | the checkpoints | opens them |
-//! | 4. Write `owner`. | the checkpoints | opens them |
+//! | 4. Write the file `owner`, which names the current store. | the checkpoints | opens them |
 //! | 5. Rename `converting` to `store-<number>`. | the store | refuses, and changes nothing |
 //! | 6. Load the store, and remove the checkpoints. | the store | opens it, once all checkpoints are removed |
 //!
-//! A checkpoint has no range tombstones, so a [`SnapshotSplitter`] can stream its contents into the
-//! store. Steps 1 to 5 therefore never build the state in memory, and can run next to a learner
-//! that already holds it there (I14).
+//! Steps 1 to 5 never build the state in memory, so they can run next to a learner that already
+//! holds it there. Instead, a [`SnapshotSplitter`] streams the files into the store key by key.
+//! That is possible because checkpoint files contain no range deletes.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -78,8 +81,8 @@ enum Failure {
     Store(#[from] EngineError),
 }
 
-/// The underlying cause of an error in the new store. This strips the error's advice, which is
-/// meant for a store that holds the learner's state.
+/// The underlying cause of an error in the new store. The full error also advises the operator, but
+/// that advice would be wrong here, because it assumes that the store holds the learner's state.
 fn cause_of(error: EngineError) -> io::Error {
     match error {
         EngineError::Tree(lsm_tree::Error::Io(source)) | EngineError::Io { source, .. } => source,
@@ -107,8 +110,8 @@ pub fn prepare_store(
     Ok(())
 }
 
-/// Runs steps 1 to 5, creating the store with this `number`. Returns `None` if no checkpoint has a
-/// state.
+/// Runs steps 1 to 5, creating the store with this `number`. Returns `None` if the checkpoints
+/// contain no usable state.
 pub(super) fn convert(
     locked: &mut Directory,
     learner: LearnerId,
@@ -117,8 +120,8 @@ pub(super) fn convert(
     options: Options,
 ) -> Result<Option<OwnerFile>, ConversionError> {
     discard_conversion(locked.path());
-    // Usually there is no unfinished checkpoint to remove. If the removal fails, the file only
-    // wastes space.
+    // Remove an unfinished checkpoint, to free its space. Ignore errors: usually there is no such
+    // file, and otherwise it only wastes space.
     let _ = locked.remove(checkpoint_files::TEMPORARY_NAME);
 
     let room = room(locked.path(), 0).map_err(unread)?;
@@ -137,7 +140,8 @@ pub(super) fn convert(
         Err(Failure::Store(error)) => cause_of(error),
     };
     if is_full(&cause) {
-        // The free space looked sufficient, so a disk quota applies or another writer has used it.
+        // The check above found enough space. So either a disk quota applies, or another program
+        // has used the space. Report the free space as zero.
         return Err(ConversionError::NoRoom(Room { free_bytes: 0, ..room }));
     }
     let text = format!(
@@ -156,7 +160,8 @@ fn build_and_switch(
     let folder = locked.path().join(CONVERSION_DIR);
     let Built { report, format } = build(locked, Some(learner), &folder, limits, options)?;
 
-    // Quarantine corrupt checkpoints, so that step 6 doesn't remove them (I12).
+    // Rename the corrupt checkpoints, so that step 6 doesn't remove them. Corrupt files are always
+    // kept.
     for QuarantinedFile { name, why, .. } in &report.flaws {
         let renamed = format!("{QUARANTINE_PREFIX}{name}");
         locked.rename(name, &renamed).map_err(CheckpointError::io(format!("set {name} aside")))?;
@@ -183,8 +188,8 @@ pub(super) fn remove_checkpoints(
     owner: Option<OwnerFile>,
     applied: Slot,
 ) -> Result<(), ClassifiedError> {
-    // Keep checkpoints that are newer than the store, or from another cluster. An operator may have
-    // copied two directories into one.
+    // Refuse if the checkpoints are newer than the store, or from another cluster, because removing
+    // them would lose data. This can happen if an operator has copied two directories into one.
     if let Some(newest) = checkpoint_files::survey(locked.path()).map_err(unread)?.newest
         && (newest.applied > applied || owner.is_some_and(|owner| owner.cluster != newest.cluster))
     {
@@ -196,7 +201,7 @@ pub(super) fn remove_checkpoints(
     }
 
     let mut remove = || -> io::Result<()> {
-        // The store's name must be durable first.
+        // Make the store's new name durable before removing any checkpoint.
         locked.sync_directory()?;
         // Remove the newest first, so that the remaining files always form a complete state.
         for number in checkpoint_numbers(&locked.names()?).into_iter().rev() {

@@ -1,13 +1,14 @@
-//! How a checkpoint is encoded as keys and values of the LSM tree.
+//! How the disk engine encodes a checkpoint as keys and values of its LSM tree. In the first
+//! column, the digits are literal bytes.
 //!
 //! | key | value |
 //! |---|---|
 //! | `0` | the checkpoint's header: format, number of keys, number of metadata chunks |
-//! | `0`, `0` | the seal of the [key index](super::key_index) |
-//! | `0`, `1`, key | an entry of that index: created, modified, version, length of the value |
-//! | `1`, number | a metadata chunk: a chunk of the snapshot without its keys |
-//! | `2`, key | a record: checksum, created, modified, version, value |
-//! | `3`, numbers | the record of a [key that is too long](super::long_keys) for the previous row |
+//! | `0`, `0` | a hash that shows whether the [key index](super::key_index) is up to date |
+//! | `0`, `1`, key | an entry of that index: created revision, modified revision, version, length of the value |
+//! | `1`, number | a metadata chunk: a piece of the state other than the keys, such as sessions and leases |
+//! | `2`, key | a record: checksum, created revision, modified revision, version, value |
+//! | `3`, numbers | the record of a [key that is too long](super::long_keys) to be stored as `2`, key |
 
 use bytes::{Buf, BufMut};
 use synod_protocol::Revision;

@@ -1,5 +1,9 @@
-//! Flushes the frozen overlay into the LSM tree. Each checkpoint is one atomic, synced batch of
-//! writes, so the tree always holds the complete state at one slot (I10).
+//! Writes the disk engine's checkpoints to its LSM tree.
+//!
+//! Writes collect in memory, in an *overlay* (a memtable). A checkpoint freezes the overlay, and
+//! this module flushes it as one atomic, synced *batch*. The batch also contains the *metadata*,
+//! which is the rest of the state, such as sessions and leases. So the tree always holds the
+//! complete state at one slot (invariant I10 of the specification).
 
 use std::ops::Bound;
 use std::path::Path;
@@ -19,7 +23,7 @@ use super::snapshot::DiskSnapshot;
 use super::tables::Tables;
 use super::tree::Tree;
 
-/// A batch changes the block size only if its keys total at least this many bytes.
+/// A batch adapts the block size to its keys only if they total at least this many bytes.
 const MIN_FITTED_KEY_BYTES: usize = 1 << 20;
 
 /// Makes the checkpoints of one storage durable.
@@ -43,9 +47,11 @@ impl Flusher {
     }
 
     /// Makes a snapshot from [`StateMachine::checkpoint`](synod_store::StateMachine::checkpoint)
-    /// durable. Blocks while it writes and syncs. If the disk is full
-    /// ([`EngineError::is_no_space`]), the store keeps the last checkpoint, and the next one
-    /// contains these writes too. After any other failure, the process must end (S3).
+    /// durable. Blocks while it writes and syncs.
+    ///
+    /// If the disk is full ([`EngineError::is_no_space`]), the tree keeps the previous checkpoint,
+    /// and the next checkpoint includes the writes of this one. After any other failure, the
+    /// process must end, because a failed sync must never be retried (rule S3).
     pub fn write_checkpoint(&self, snapshot: &StateSnapshot<DiskSnapshot>) -> Result<(), EngineError> {
         let frozen = snapshot.keys().frozen_overlay();
         if let Some(overlay) = frozen {
@@ -53,8 +59,9 @@ impl Flusher {
         }
         self.marking_corruption(self.complete_index())?;
 
-        // The header and the seal are computed from the metadata, but must be written before it.
-        // The metadata is therefore encoded twice, instead of being held in memory.
+        // Encode the metadata once just to count and hash its chunks. The header needs the count,
+        // the key index's seal needs the hash, and both sort before the chunks. Encoding twice
+        // avoids holding all chunks in memory.
         let mut digest = Digest::default();
         metadata::encode(snapshot).for_each(|chunk| digest.add(&chunk));
         let header = CheckpointHeader { keys: snapshot.key_count(), chunks: digest.chunks() };
@@ -77,8 +84,9 @@ impl Flusher {
         )
     }
 
-    /// Chooses the block size and compression before writing a batch that is large relative to the
-    /// tree. A new store may lack the memory or the disk space to correct these choices afterwards.
+    /// If the overlay is large relative to the tree, chooses the block size and the compression to
+    /// suit it. Waiting for a later merge to do that is risky in a new tree: it might run out of
+    /// memory or disk space first.
     fn fit_format(&self, overlay: &Overlay) {
         let tree = &self.tree;
         if overlay.bytes() < tree.bytes() / 8 {
@@ -100,8 +108,8 @@ impl Flusher {
         }
     }
 
-    /// Rebuilds the key index from the records, unless it is up to date. If the disk is full, the
-    /// rebuild is left to a later checkpoint.
+    /// Rebuilds the key index (a copy of the keys without their values) from the records, unless it
+    /// is up to date. If the disk is full, the rebuild is left to a later checkpoint.
     fn complete_index(&self) -> Result<(), EngineError> {
         let (tree, tables) = (&self.tree, self.tree.tables());
         if tables.is_indexed() || !tree.can_index() {
@@ -129,8 +137,9 @@ impl Flusher {
         self.marking_corruption(self.tree.compact(0))
     }
 
-    /// Writes an overlay to the tree before the first checkpoint. The key index is omitted, so that
-    /// keys that arrive in order yield tables that don't overlap and need no merge.
+    /// Writes an overlay to a tree that has no checkpoint yet, to free memory while a large state
+    /// is being loaded. The key index is omitted. Keys that arrive in order then yield tables that
+    /// don't overlap, and need no merge.
     pub(super) fn spill(&self, overlay: &Overlay) -> Result<(), EngineError> {
         self.fit_format(overlay);
         self.tree.set_indexed(false);
@@ -146,9 +155,9 @@ impl Flusher {
     }
 }
 
-/// The overlay's writes, sorted by key, for either the records or the key index, depending on
-/// `prefix`. The tombstones for the overlay's cleared ranges are generated lazily, so they take no
-/// memory.
+/// The tree writes for an overlay, sorted by key. `prefix` selects whether they are for the records
+/// or for the key index. If the overlay has cleared a range, each key in that range gets a
+/// tombstone. Those are generated lazily, so they take no memory.
 fn writes(
     overlay: &Overlay,
     prefix: &'static [u8],
@@ -200,7 +209,8 @@ fn live_entries(
         found.take_while(move |entry| keys.contains(&entry.key.user_key[prefix.len()..]))
     });
 
-    // Skip repeated keys. Ranges may overlap, and the first entry of a key is the newest.
+    // Keep only the first entry of each key, which is the newest. A key also repeats if ranges
+    // overlap.
     let mut last = Vec::new();
     within.filter_map(move |entry| {
         last = (entry.key.user_key[..] > last[..]).then(|| entry.key.user_key.to_vec())?;

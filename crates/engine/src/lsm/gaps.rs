@@ -1,13 +1,14 @@
-//! Lets scans skip *gaps*, which are key ranges that contain only tombstones. Tombstones remain
-//! until a merge reaches the last level. The first scan steps through them and records the gap, and
-//! later scans seek past it.
+//! Lets scans of the LSM tree skip *gaps*, which are key ranges that contain only tombstones.
+//! Tombstones stay in the tree until a compaction reaches the last level. The first scan steps
+//! through them and reports the gap, and later scans seek past it.
 //!
-//! Gaps describe keys and not tables, so they stay valid across checkpoints and merges. They are
-//! kept only in memory, so the first scan after a restart finds them again.
+//! A gap is a range of keys, not a place in a file, so it stays valid across checkpoints and
+//! compactions. Gaps are kept only in memory, so the first scan after a restart finds them again.
 //!
-//! A scan reads a snapshot, so keys may have been put into a gap before the scan reports it. The
-//! storage accepts reports only from snapshots that were taken during the life of the live overlay.
-//! All such keys are therefore in that overlay, and are cut out of the gap.
+//! A scan reads a snapshot, so a key may already have been put into the gap that it reports. Each
+//! report is therefore checked against the *live overlay*, which holds the writes since the last
+//! checkpoint began, and any such keys are cut out of the gap. If the snapshot is older than that
+//! overlay, the check could miss keys, so the report is ignored.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -19,7 +20,7 @@ use synod_store::EmptyRanges;
 use super::overlay::Overlay;
 use crate::integrity::lock;
 
-/// One in this many deleted keys is probed, which means that a short scan looks for a gap at that
+/// One in this many deletes triggers a *probe*: a short scan that looks for a gap at the deleted
 /// key.
 const DELETES_PER_PROBE: u64 = 256;
 /// Each probe is delayed until this many later probes are queued, so that the key's neighbors have
@@ -63,7 +64,8 @@ impl Gaps {
         if self.probes.len() > WAITING_PROBES { self.probes.pop_front() } else { None }
     }
 
-    /// Must be called before the `live` overlay is replaced.
+    /// Call this before the `live` overlay is replaced. It accepts the pending reports, and ignores
+    /// all later reports from existing snapshots.
     pub(super) fn on_overlay_end(&mut self, live: &Overlay) {
         self.accept_reports(live);
         self.reported = Arc::default();
@@ -80,8 +82,9 @@ impl Gaps {
             let before = self.known.clone();
             self.known.add(gap.borrowed());
 
-            // Cut out the keys that were put since the scan's snapshot. The gap usually extends a
-            // known gap, so skip the tombstones in known gaps instead of reading them again.
+            // Cut out the keys that were put since the scan's snapshot, by walking through the
+            // overlay. A reported gap usually extends a known one. Known gaps contain no keys, so
+            // jump over them.
             let mut entries = live.from(Bound::Included(&gap.first));
             while let Some((key, record)) = entries.next().filter(|(key, _)| gap.contains(key)) {
                 if record.is_some() {
@@ -110,7 +113,7 @@ impl SnapshotGaps {
     }
 }
 
-/// The lowest key that a lower bound admits.
+/// The lowest key that satisfies a lower bound.
 pub(super) fn lowest_key(first: Bound<&[u8]>) -> Vec<u8> {
     match first {
         Bound::Included(key) => key.to_vec(),

@@ -4,32 +4,35 @@
 //!
 //! | hidden item | why |
 //! |---|---|
-//! | `current_version`, with its levels and runs | Readers pin a version, and the policy needs its shape. |
-//! | `Table`, with `get`, `range`, `metadata`, `path`, `checksum`, `tombstone_count`, its sequence numbers; `InternalValue`, `KeyRange`, the filter's hash | [Reads](super::tables) take no lock, and see tombstones. |
+//! | `current_version`, with its levels and runs | Readers keep a fixed set of tables, and the compaction policy needs the sizes of the levels. |
+//! | `Table`, with `get`, `range`, `metadata`, `path`, `checksum`, `tombstone_count`, its sequence numbers; `InternalValue`, `KeyRange`, the filter's hash | [Reads](super::tables) go directly to the tables, so that they take no lock and can see tombstones. |
 //! | `Table::is_deleted` | Large files are removed on another thread. |
 //! | `Table::regions`, `Block`, `IndexBlock`, `DataBlock`, `ParsedItem` | No other API gives the key at a file offset, or a table's size before compression. |
 //! | `Table::cache`, `FilterBlock`, `Header`, the format of data blocks | A small record is read [without the rest of its block](super::block_prefix). |
 //! | `next_table_id` | A new table is synced in parts, and removed if the disk is full. |
-//! | `get_version_history_lock`, `maintenance` | Old versions must be released, or they would keep merged tables on disk. |
-//! | `PullDown` | It merges level 0 within itself. Other crates can't implement a compaction strategy. |
+//! | `get_version_history_lock`, `maintenance` | The tree's old versions must be released, or they would keep obsolete tables on disk. |
+//! | `PullDown` | This strategy compacts level 0 into level 0. The engine can't implement its own strategy, because `lsm-tree` doesn't allow that. |
 //! | `Tree.0`, its `config` | Compression and block size change while snapshots keep the tree open. |
-//! | the format of `current`, manifests and trailers | The tree doesn't [compare their checksums](super::manifest). |
+//! | the format of `current`, manifests and trailers | The engine [verifies their checksums](super::manifest), because the tree doesn't. |
 //!
-//! The engine also relies on two undocumented behaviors. While a merge calls its
-//! [filter](super::merge_hook), it holds no lock that an ingestion needs. And a merge's output
-//! becomes the newest run of its level.
+//! The engine also relies on two undocumented behaviors of a merge (a compaction):
 //!
-//! All of this holds from version 3.1.0 on, which a user's lock file may select. Older versions
-//! differ as follows:
+//! - While a merge calls its [filter](super::merge_hook), it holds no lock that is needed to ingest
+//!   new tables.
+//! - A merge's output becomes the newest run of its level. A run is a sorted sequence of tables
+//!   that don't overlap.
+//!
+//! All of this holds from `lsm-tree` 3.1.0 on. A program that depends on this crate may have such
+//! an old version in its `Cargo.lock`, so the engine works around these differences:
 //!
 //! | before | difference | what the engine does |
 //! |---|---|---|
 //! | 3.1.1 | An ingested table's highest sequence number is zero. | It uses [`highest_seqno`]. |
 //! | 3.1.3 | The sequence number that an ingested table's `get` returns is zero. | It doesn't use that number. |
-//! | 3.1.8 | The manifest left by a failed write makes the next write fail. | It removes that file. |
-//! | 3.1.8 | A manifest isn't synced. | It syncs the manifest before it reports a write as durable. If the power fails just before that, the checksum reveals the corruption, and the state is fetched from a peer. |
+//! | 3.1.8 | The manifest left by a failed write makes the next write fail. | It removes that manifest. |
+//! | 3.1.8 | A manifest isn't synced. | It syncs the manifest before it reports a write as durable. A power loss just before that sync may corrupt the manifest. The checksum detects this, and the learner fetches the state from a peer. |
 //! | 3.1.9 | A level-0 table may be ordered after an older one. | It uses [`runs_by_age`]. |
-//! | 3.1.10 | `clear` races with merges. | Its write lock serializes them. |
+//! | 3.1.10 | `clear` races with merges. | It holds its own write lock during both. |
 
 use std::cmp::Reverse;
 use std::fs::File;
@@ -65,8 +68,8 @@ pub(super) fn highest_seqno(table: &Table) -> SeqNo {
     table.get_highest_seqno().max(table.global_seqno())
 }
 
-/// Groups the tables of level 0 into runs, newest first. Each table is in a later run than all
-/// newer tables that it overlaps.
+/// Groups the tables of level 0 into runs, newest first. If two tables overlap, the older one is
+/// put into a later run, so that a read finds the newer entry first.
 pub(super) fn runs_by_age<'a>(tables: impl Iterator<Item = &'a Table>) -> Vec<Vec<Table>> {
     let mut tables = Vec::from_iter(tables);
     tables.sort_by_key(|table| Reverse(highest_seqno(table)));
@@ -116,8 +119,8 @@ impl StoredBlock<'_> {
         start..start + u64::from(self.handle.size())
     }
 
-    /// Reads the block's records, bypassing the cache. A range scan of these keys would also read
-    /// both neighboring blocks.
+    /// Reads the block's records, bypassing the cache. This is cheaper than a range scan of the
+    /// same keys, which would also read both neighboring blocks.
     pub(super) fn records(&self) -> lsm_tree::Result<Vec<InternalValue>> {
         let block = DataBlock::new(Block::from_file(self.file, self.handle, self.compression)?);
         Ok(block.iter().map(|record| record.materialize(block.as_slice())).collect())

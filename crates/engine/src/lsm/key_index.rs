@@ -1,11 +1,11 @@
-//! The key index: a second entry for each key, with its revisions and the length of its value, but
-//! without the value. Counts and keys-only lists read only this index, so their cost doesn't depend
-//! on the size of the values.
+//! The disk engine's key index. For each key, the LSM tree has a record with the value, and an
+//! index entry without it. The entry holds the key's revisions and the length of its value. Counts
+//! and keys-only lists read only the index, so their cost doesn't depend on the size of the values.
 //!
-//! The index is derived from the records, and is stored under a prefix that releases before 0.1.3
-//! never read. Those releases can use a store that has an index, but they don't update the index.
-//! Its *seal* is a hash that identifies the checkpoint for which the index is valid. If the seal
-//! doesn't match, scans read the records, and the next checkpoint rebuilds the index.
+//! Releases before 0.1.3 ignore the index. They can use a tree that has one, but they don't update
+//! it, so the index may be outdated after a downgrade. To detect that, the index has a *seal*: a
+//! hash of the checkpoint for which it is valid. If the seal doesn't match the current checkpoint,
+//! scans read the records instead, and the next checkpoint rebuilds the index.
 
 use bytes::{Buf, BufMut};
 use synod_protocol::Revision;

@@ -1,10 +1,14 @@
-//! Stores keys that exceed the key limit of `lsm-tree` by up to two bytes, using a two-level trie.
+//! Stores the longest keys that Synod allows, which exceed the key limit of `lsm-tree` by up to two
+//! bytes.
 //!
-//! The first [`STEM_BYTES`] of such a key are its *stem*, and the rest is its *tail*. The tree's
-//! entry for a stem is a *bucket*, which lists each tail with an *address*. The address is a
-//! separate key of the tree, under which the record is stored. This keeps the keys in order, and no
-//! entry holds more than one value. Only a cluster whose limit allows such keys has buckets, and
-//! releases before 0.1.4 refuse its store.
+//! The first [`STEM_BYTES`] of such a key are its *stem*, and the rest is its *tail*. The stem is
+//! used as the tree's key. Its value is a *bucket*, which lists the tails of all keys with that
+//! stem. For each tail, the bucket has an *address*: another key of the tree, under which the
+//! record is stored. This two-level trie keeps the keys in order, and no entry holds more than one
+//! record.
+//!
+//! Buckets are used only in a cluster whose `key_bytes` limit allows such keys. Releases before
+//! 0.1.4 refuse to open the tree of such a cluster.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +28,8 @@ pub(super) const MAX_KEY_BYTES: u64 = encoding::MAX_KEY_BYTES + MAX_TAIL_BYTES a
 
 /// The prefix of all addresses. It sorts after all other keys of the tree.
 const PREFIX: &[u8] = &[3];
-/// An address is the prefix, the number of a batch, and a number within that batch.
+/// An address consists of `PREFIX`, the number of the batch (the atomic write) that created it, and
+/// a number within that batch.
 const ADDRESS_BYTES: usize = 1 + 8 + 8;
 /// The size of one key's entry in a bucket: its address, the length of its tail, and the padded
 /// tail.
@@ -166,7 +171,8 @@ impl Unpacker {
             if !entry.key.is_tombstone() {
                 self.rest = decode(&entry.value);
             } else if self.is_wanted(&entry.key.user_key) {
-                // Yield the tombstone, as for ordinary keys, so that each step takes bounded time.
+                // Yield the tombstone, as for ordinary keys. Skipping tombstones here could make a
+                // single call take arbitrarily long.
                 return Ok(Some(entry));
             }
         }

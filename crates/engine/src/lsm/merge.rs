@@ -1,8 +1,10 @@
-//! An iterator that reads the live overlay, the frozen overlay and the tree as one ordered map,
-//! without copying. It is unrelated to the merges (compactions) of tables.
+//! An iterator that reads the disk engine's three sources of keys as one ordered map, without
+//! copying. From newest to oldest, they are the live overlay, the frozen overlay and the LSM tree.
+//! An *overlay* is a memtable, and the frozen one is being written to the tree by a checkpoint.
+//! This module is unrelated to the merges (compactions) of tables.
 //!
-//! If several sources have a key, the newest wins. The iterator yields tombstones too, so that each
-//! of its steps takes bounded time.
+//! If several sources have a key, the newest wins. The iterator yields tombstones too, because
+//! skipping them could make a single step take arbitrarily long.
 
 use std::ops::Bound;
 
@@ -16,7 +18,8 @@ use super::overlay::Overlay;
 use super::tables::Tables;
 use super::{encoding, key_index};
 
-/// The fixed cost of one entry, expressed as bytes read.
+/// Each entry adds this much to `read_bytes`, in addition to its size, to account for its fixed
+/// cost.
 const ENTRY_BYTES: usize = 128;
 
 /// A key with its record, or a tombstone.
@@ -42,8 +45,8 @@ impl Entry<'_> {
         }
     }
 
-    /// The entry's record, or `None` for a tombstone. An index entry has no value, so it borrows a
-    /// placeholder of the right length from `zeros`.
+    /// The entry's record, or `None` for a tombstone. An entry of the key index stores only the
+    /// length of the value. Its record gets a placeholder of that length, borrowed from `zeros`.
     pub(super) fn record<'a>(&'a self, zeros: &'a mut Vec<u8>) -> Result<Option<RecordRef<'a>>, EngineError> {
         match self {
             Entry::Overlay(_, record) => Ok(record.as_ref().map(RecordRef::of)),
@@ -68,12 +71,14 @@ pub(super) struct MergeIterator<'a> {
     /// For each source, its next entry and its remaining entries. The newest source is first.
     sources: [(Option<Entry<'a>>, Entries<'a>); 3],
     uses_index: bool,
-    /// About how many bytes it has read, older records included.
+    /// The approximate number of bytes read so far, including entries that newer ones have hidden.
     pub(super) read_bytes: u64,
 }
 
 impl<'a> MergeIterator<'a> {
-    /// From `first` on. If `on_error` returns, the tree's remaining entries are left out.
+    /// Creates an iterator that starts at `first`. With `uses_index`, it reads the tree's key index
+    /// instead of its records. If reading the tree fails, it calls `on_error`, and then omits the
+    /// rest of the tree.
     pub(super) fn new(
         (live, frozen): (&'a Overlay, Option<&'a Overlay>),
         tables: &'a Tables,
@@ -116,8 +121,8 @@ impl<'a> MergeIterator<'a> {
     }
 }
 
-/// The entries from `first` on that are outside the `cleared` ranges. The iterator seeks past those
-/// ranges.
+/// The entries from `first` on, except those in the `cleared` ranges, which a newer overlay has
+/// deleted. `from` starts a scan at a given key, and is used to seek past those ranges.
 fn outside<'a, I: Iterator<Item = Entry<'a>> + 'a>(
     cleared: impl Iterator<Item = &'a KeyRange> + Clone + 'a,
     first: Bound<&'a [u8]>,

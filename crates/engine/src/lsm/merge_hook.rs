@@ -1,6 +1,8 @@
-//! Calls a function for each record that a merge processes. The hook is a compaction filter that
-//! keeps every record, because `lsm-tree` offers no other callback. While a filter runs, `lsm-tree`
-//! holds no lock that a batch needs, so the hook can pause the merge for a batch.
+//! Calls a function for each record that a merge (an LSM compaction) processes. `lsm-tree` offers
+//! no such callback, so the hook poses as a compaction filter that keeps every record.
+//!
+//! The function can pause the merge to let a checkpoint write to the tree. That works because
+//! `lsm-tree` holds no lock that a write needs while it calls a filter.
 
 use std::io;
 use std::panic::RefUnwindSafe;

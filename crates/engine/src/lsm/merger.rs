@@ -1,5 +1,6 @@
-//! Schedules a store's merges in rounds. A round runs either on a background thread, where
-//! checkpoints can [interrupt it](super::write_lock), or on the caller's thread.
+//! Schedules the merges (compactions) of the disk engine's LSM tree. They run in *rounds* of a few
+//! merges each. A round runs either on the caller's thread, which also writes the checkpoints, or
+//! on a background thread. In the background, a checkpoint can [interrupt it](super::write_lock).
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -20,7 +21,7 @@ pub(super) struct Merger {
     /// Whether a checkpoint or a request has arrived since the running round began, so that another
     /// round is needed.
     needs_another_round: bool,
-    /// A review that was requested, and hasn't begun.
+    /// A periodic review of the postponed merges that was requested, and hasn't begun.
     review: Option<Occasion>,
     /// The reply channels of the defragmentation requests that haven't begun.
     waiting: Vec<Sender<bool>>,
@@ -95,8 +96,9 @@ impl Merger {
         };
         self.needs_another_round = false;
 
-        // Checkpoints can't interrupt a merge on the caller's thread, so such a merge is neither
-        // postponed (`free_bytes: 0`) nor slowed down by pauses.
+        // This is the round for the caller's thread, where it blocks checkpoints. So it must be
+        // short: it doesn't pause, and `free_bytes: 0` keeps merges from being postponed and piling
+        // up.
         let round = Round { tree: tree.clone(), occasion, free_bytes: 0, waiting };
         if self.has_thread {
             tree.allow_pauses(occasion != Occasion::Defragment);
@@ -156,7 +158,7 @@ impl Merger {
 
 impl Drop for Merger {
     fn drop(&mut self) {
-        // The error can be ignored. If it is permanent, the next start encounters it again.
+        // Ignore an error. If it is permanent, the next start encounters it again.
         let _ = self.finish();
     }
 }

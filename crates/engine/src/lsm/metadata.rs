@@ -1,6 +1,7 @@
-//! Encodes and reads the metadata of a checkpoint, which is its state without the keys, in the
-//! chunk format of a snapshot. Leases and sessions may fill most of the memory, so only one chunk
-//! is held at a time (I14).
+//! Encodes and reads the *metadata* of the disk engine's checkpoints. The metadata is everything in
+//! the state except the keys, such as leases and sessions. It is encoded in chunks, in the same
+//! format as a snapshot. It may fill most of the memory, so only one encoded chunk is held at a
+//! time (invariant I14 of the specification).
 
 use bytes::Bytes;
 use synod_protocol::metamorphic::Cap;
@@ -31,8 +32,8 @@ impl Digest {
         self.chunks
     }
 
-    /// The seal for the key index. It identifies the checkpoint, because the chunks contain the
-    /// checkpoint's slot and state hash.
+    /// A hash that identifies the checkpoint, because the chunks contain its slot and state hash.
+    /// The key index stores this hash as its *seal*, to record which checkpoint it is valid for.
     pub(super) fn seal(&self) -> Vec<u8> {
         self.hash.digest128().to_le_bytes().into()
     }

@@ -1,4 +1,5 @@
-//! Opens a store of the disk engine, and loads the state of its last checkpoint.
+//! Opens a store (a directory with the disk engine's LSM tree), and loads the state of its last
+//! checkpoint.
 
 use std::path::Path;
 
@@ -31,7 +32,8 @@ pub fn open(
     tree.fit_blocks(usual_key_bytes);
 
     let Some(header) = tree.get(&encoding::HEADER_KEY)? else {
-        // Keys without a checkpoint belong to a state that was never finished.
+        // The tree has no checkpoint. Any keys in it are left over from an interrupted load, so
+        // remove them.
         tree.clear()?;
         return Ok(StateMachine::new(limits, DiskStorage::new(tree, None, options)));
     };

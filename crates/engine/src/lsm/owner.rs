@@ -1,6 +1,8 @@
-//! The file `owner` in a learner's data directory, which names the learner, its cluster and its
-//! current store. The file is replaced atomically, so a switch to another store can be interrupted
-//! safely (I16).
+//! The file `owner` in the data directory of a learner with the disk engine. It names the learner,
+//! its cluster and its current *store*, which is the subdirectory with the LSM tree.
+//!
+//! The learner switches to another store by replacing this file atomically, so the switch can be
+//! interrupted safely (invariant I16 of the specification).
 
 use std::fs;
 use std::io::{self, IoSlice};
@@ -13,8 +15,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::data_dir::{self, Format, OWNER, STORE_PREFIX, create_empty};
 
-/// The format of a store. The text of `owner` begins with the format, so that older releases refuse
-/// the directory.
+/// The format of a store. The text of `owner` begins with the format. A release that doesn't know
+/// the format can't parse the file, and so refuses the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StoreFormat {
     First,
@@ -25,7 +27,8 @@ pub(super) enum StoreFormat {
 }
 
 impl StoreFormat {
-    /// The format for a state that records this cluster version.
+    /// The format for a state with this cluster version. A state below version 3 records no
+    /// version.
     pub(super) fn of(version: Option<ClusterVersion>) -> StoreFormat {
         match version {
             None => StoreFormat::First,
@@ -90,12 +93,12 @@ pub(super) fn failed<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error
     }
 }
 
-/// Reads `owner`, if it exists. An `owner` that a conversion has written is ignored until the
-/// conversion's store is in place.
+/// Reads `owner`, if it exists. A conversion from the memory engine writes `owner` before its store
+/// is in place. Until then, this function returns `None`.
 pub fn find_owner(directory: &Path) -> Result<Option<OwnerFile>, ClassifiedError> {
-    // If there is no `owner`, all stores are removed, so its absence must be certain. Only a
-    // directory listing proves that. Opening the file would also fail with "not found" while its
-    // volume is unmounted.
+    // Use a directory listing to determine whether `owner` exists. Opening the file would also fail
+    // with "not found" while its volume is unmounted. That mistake would lose data, because the
+    // caller removes all stores if there is no `owner`.
     let names = data_dir::names(directory).map_err(failed("list", directory))?;
     if names.iter().all(|name| name != OWNER) || Format::of(&names) == Some(Format::Checkpoints) {
         return Ok(None);

@@ -1,18 +1,21 @@
-//! The compaction policy, which decides which tables are merged next. It does no I/O.
+//! The compaction policy of the disk engine's LSM tree. It decides which tables (SSTables) are
+//! merged next, and does no I/O. Each checkpoint is written as one *batch*, which adds tables to
+//! level 0.
 //!
-//! The tree is leveled, as in LevelDB. However, each checkpoint's table overlaps the whole level
-//! below, so merging a small table into that level is expensive. Small tables are therefore first
-//! merged within level 0. They are merged into the next level once the merges within level 0 have
-//! cost as much as that would. This is the break-even rule for the ski rental problem (Karlin et
-//! al., 1988): rent until the rent paid equals the purchase price.
+//! The tree is leveled, as in LevelDB. However, a batch's table overlaps the whole level below, so
+//! merging even a small table into that level is expensive. Small tables are therefore first merged
+//! with each other, within level 0. Once those merges have cost as much in total as a merge into
+//! the next level would, that merge is done. This is the break-even rule for the ski rental problem
+//! (Karlin et al., 1988): rent until the rent paid equals the purchase price.
 //!
-//! Leveled merges reclaim dead (overwritten or deleted) records only as long as writes continue.
-//! The whole tree is therefore rewritten once enough of it is waste, as in RocksDB's universal
+//! Leveled merges reclaim dead (overwritten or deleted) records only as long as writes continue. So
+//! the whole tree is also *rewritten* once enough of it is waste, as in RocksDB's universal
 //! compaction.
 
 /// Level 0 isn't merged while it has fewer tables than this.
 pub(super) const MIN_L0_TABLES: usize = 4;
-/// Level 0 is always merged when it has this many tables, because each scan reads them all.
+/// Level 0 is always merged when it has this many tables, because each scan has to read all of
+/// them.
 const MAX_L0_TABLES: usize = 16;
 /// Compression is enabled once it would save at least this many bytes, and at least an eighth of
 /// the live data.
@@ -23,7 +26,8 @@ const MIN_COMPRESSIBLE_BYTES: u64 = 64 << 10;
 pub(super) enum Occasion {
     /// A batch was written, and more may follow immediately.
     Batch,
-    /// A periodic review. `added_bytes` is the size of the batches since the previous review.
+    /// A periodic check for postponed merges. `added_bytes` is the size of the batches since the
+    /// previous review.
     Review { added_bytes: u64 },
     /// An operator has requested a defragmentation.
     Defragment,
@@ -38,26 +42,28 @@ pub(super) struct Levels {
     pub(super) l0_bytes: u64,
     /// The size of level 0 before compression, which determines how long its merge takes.
     pub(super) l0_uncompressed_bytes: u64,
-    /// The size of level 0 without its oldest run, which may be the output of earlier merges. A
-    /// sole run is included.
+    /// The size of the recently added tables. This is level 0 without its oldest run (sorted
+    /// sequence of tables), which may be the output of earlier merges. If there is only one run, it
+    /// is counted.
     pub(super) fresh_bytes: u64,
     /// The size of the first level below level 0 that has tables.
     pub(super) next_bytes: u64,
     /// The total size of all levels below level 0.
     pub(super) below_bytes: u64,
-    /// The free disk space that may be used to postpone merges.
+    /// The free disk space. Postponed merges let level 0 grow into a part of it.
     pub(super) spare_bytes: u64,
-    /// Whether a scan, which holds one block of each run, would exceed the memory limit (I14).
+    /// Whether a scan would need too much memory. A scan holds one block of each run, so merging
+    /// runs reduces that memory.
     pub(super) are_scans_too_large: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Merge {
-    /// Merges level 0 into a single run. Batches can't interrupt this merge.
+    /// Merges level 0 into a single run that stays in level 0. Batches must wait for this merge.
     WithinL0,
     /// One step of leveled compaction, if one is due. Level 0 is merged into the next level if it
-    /// has `width` tables. That level holds `width` full tables, and each further level ten times
-    /// more.
+    /// has at least `width` tables. The target size of that level is `width` full tables, and each
+    /// further level is ten times larger.
     Leveled { width: usize },
 }
 
@@ -68,10 +74,10 @@ impl Levels {
             return Merge::Leveled { width: width.max(self.l0_tables + 1) };
         }
 
-        // The rent is the total cost of the merges within level 0 so far. Level 0 has grown in
-        // steps of `fresh_bytes`, and each step has rewritten all of it. For example, growing to 4
-        // MB in steps of 1 MB has cost 1 + 2 + 3 + 4 = 10 MB. The price is the cost of merging into
-        // the next level.
+        // Apply the ski rental rule. The price is the cost of merging into the next level. The rent
+        // is the total cost of the merges within level 0 so far. To estimate it, assume that level
+        // 0 has grown in steps of `fresh_bytes`, and that each step has rewritten all of it. For
+        // example, growing to 4 MB in steps of 1 MB has cost 1 + 2 + 3 + 4 = 10 MB.
         let steps = self.l0_bytes / self.fresh_bytes.max(1);
         let rent_bytes = self.l0_bytes.saturating_mul(steps + 1) / 2;
         let price_bytes = self.next_bytes.min(MIN_L0_TABLES as u64 * self.table_bytes);
@@ -95,14 +101,14 @@ impl Levels {
         self.fresh_bytes >= self.table_bytes / 2
     }
 
-    /// The size limit of level 0: twice the rest of the tree, and at most an eighth of the free
-    /// space.
+    /// The size limit of level 0. It is twice the size of the rest of the tree, or an eighth of the
+    /// free space if that is less.
     fn max_l0_bytes(&self) -> u64 {
         (2 * self.below_bytes).min(self.spare_bytes / 8)
     }
 
-    /// The number of level-0 tables that triggers a leveled merge, which also scales the lower
-    /// levels. It is larger during heavy writes, so that the levels are rewritten less often.
+    /// The `width` for a leveled merge: the number of level-0 tables that triggers it. It is larger
+    /// during heavy writes, so that the lower levels are rewritten less often.
     fn width(&self, occasion: Occasion) -> usize {
         let is_quiet =
             matches!(occasion, Occasion::Review { added_bytes } if added_bytes < self.table_bytes / 32);
@@ -123,7 +129,7 @@ pub(super) struct Space {
     pub(super) total_bytes: u64,
     /// The size of the records that were overwritten or deleted.
     pub(super) dead_bytes: u64,
-    /// The waste attributed to tombstones, both for their space and for slowing down scans.
+    /// The waste that tombstones count as, because they take space and slow down scans.
     pub(super) tombstone_bytes: u64,
     /// The bytes that compression would save. Zero if compression isn't allowed.
     pub(super) compressible_bytes: u64,
@@ -144,17 +150,18 @@ impl Space {
             garbage_bytes + if self.is_worth_compressing() { self.compressible_bytes } else { 0 };
         let negligible_bytes = self.table_bytes / 256;
         match occasion {
-            // Runbooks request a defragmentation once for each member, and only the first request
-            // should cause a rewrite.
+            // Rewrite unless there is almost no waste. Operators' scripts request a defragmentation
+            // once for each member, and the repeated requests shouldn't cause further rewrites.
             Occasion::Defragment => waste_bytes > self.total_bytes / 32,
-            // Few writes are arriving. At this threshold, a rewrite writes three bytes for each
-            // byte that it frees.
+            // Few writes are arriving, so rewrite once a quarter of the tree is waste. The rewrite
+            // then writes three bytes for each byte that it frees.
             Occasion::Review { added_bytes }
                 if added_bytes <= (self.total_bytes / 32).max(negligible_bytes) =>
             {
                 waste_bytes > (self.total_bytes / 4).max(negligible_bytes)
             }
-            // Heavy writes would soon undo the gain.
+            // Heavy writes would soon undo the gain, so wait until three quarters of the tree are
+            // garbage.
             Occasion::Review { .. } | Occasion::Batch => {
                 garbage_bytes > (self.total_bytes / 4 * 3).max(negligible_bytes)
             }

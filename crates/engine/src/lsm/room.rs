@@ -1,5 +1,6 @@
-//! Estimates the free disk space that a [conversion](super::convert) to the disk engine needs. The
-//! space is checked in advance, because filling the disk would harm an acceptor that shares it.
+//! Estimates the free disk space that is needed to [convert](super::convert) the memory engine's
+//! checkpoint files into the disk engine's LSM tree. The space is checked in advance, because
+//! filling the disk would harm an acceptor that shares it.
 
 use std::path::Path;
 use std::{fs, io};
@@ -10,9 +11,9 @@ use crate::data_dir::CONVERSION_DIR;
 
 /// The additional bytes that a record takes in a table, compared with a checkpoint.
 const BYTES_PER_KEY: u64 = 8;
-/// The headers and indexes of blocks add at most the size of the records divided by this.
+/// The headers and indexes of the tree's blocks take at most `record bytes / OVERHEAD_DIVISOR`.
 const OVERHEAD_DIVISOR: u64 = 6;
-/// Bytes for directories, manifests and `owner`.
+/// Bytes for directories and small files, such as manifests.
 const FIXED_BYTES: u64 = 256 << 10;
 
 /// The disk space that a conversion needs, and the free space that it has.
@@ -32,9 +33,9 @@ impl Room {
     }
 }
 
-/// Estimates the disk space for writing another checkpoint of `unsaved_bytes` into `directory`, and
-/// then converting all checkpoints. This reads only the files' headers, so the learner may be
-/// running.
+/// Estimates the disk space for a conversion in `directory`. If the learner has yet to write a
+/// checkpoint before the conversion, `unsaved_bytes` is its size. This reads only the files'
+/// headers, so the learner may be running.
 #[doc(hidden)]
 pub fn room(directory: &Path, unsaved_bytes: u64) -> io::Result<Room> {
     let chain = survey(directory)?;

@@ -1,8 +1,9 @@
-//! A k-way merge that reads the sorted runs of a tree as one sequence, forwards only.
+//! A k-way merge that reads the *runs* of an LSM tree as one sorted sequence, forwards only. A run
+//! is a sorted sequence of tables whose keys don't overlap.
 //!
-//! Most keys of a scan come from one large run, and the other runs are small. A run therefore stays
-//! at the top of the heap as long as it has the next key. That costs two comparisons per key,
-//! regardless of the number of runs.
+//! Most keys of a scan come from one large run, and the other runs are small. So the top of the
+//! heap is updated in place, instead of being popped and pushed again. While one run keeps
+//! supplying the next key, that costs two comparisons per key, regardless of the number of runs.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;

@@ -1,11 +1,11 @@
-//! Estimates how much of a tree is dead (overwritten or deleted), and how much compression would
-//! save. The estimate comes from a stratified sample of the tables' bytes, so the write path needs
-//! no counters, and a restart loses no information.
+//! Estimates how much of an LSM tree is dead (overwritten or deleted), and how much compression
+//! would save. The estimate comes from a sample of the tables' bytes. Unlike counters, sampling
+//! adds nothing to the write path, and needs no state that must survive a restart.
 //!
-//! Each table is divided into strata of equal size, and one pseudorandom byte is drawn from each.
-//! That byte selects the record that contains it, so records are sampled in proportion to their
-//! size. Sampling a fixed position in each block would be biased, for example if every other key
-//! was deleted.
+//! The sample is stratified: each table is divided into parts of equal size (*strata*), and one
+//! pseudorandom byte is drawn from each. That byte selects the record that contains it, so records
+//! are sampled in proportion to their size. Sampling a fixed position in each block would be
+//! biased, for example if every other key was deleted.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,13 +18,14 @@ use super::internals::{self, InternalValue, Table};
 use super::overlay::Overlay;
 use super::tables::Tables;
 
-/// The number of bytes drawn is between half of this and this, so the standard error is about 3 %.
+/// The maximum number of samples. At least about half as many are drawn, so the standard error is
+/// about 3 %.
 const MAX_SAMPLES: usize = 400;
-/// The limit on the memory for sampled keys (I14). A tree with long keys gets fewer samples.
+/// The limit on the memory for sampled keys. A tree with long keys gets fewer samples.
 const MAX_KEYS_BYTES: usize = 2 << 20;
-/// Compression is tried on this many bytes for each sample, which is the usual size of a block.
+/// For each sample, this many bytes are compressed as a *trial*. It is the usual size of a block.
 const TRIAL_BYTES: usize = 4 << 10;
-/// The number of compression trials for a batch that is still in memory.
+/// The number of compression trials for an overlay, which is a batch of writes still in memory.
 const BATCH_TRIALS: u64 = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,7 +50,7 @@ pub(super) struct Sampler {
     /// The size of a stratum, from which one byte is drawn.
     stratum_bytes: u64,
     by_table: BTreeMap<u64, Vec<Sample>>,
-    /// The number of the manifest against which the samples were last checked.
+    /// Identifies the set of tables against which the samples were last checked.
     manifest: Option<u64>,
 }
 
@@ -87,10 +88,12 @@ impl Sampler {
     }
 }
 
-/// Draws the samples of one table. A large record may be drawn hundreds of times. It then becomes a
-/// single sample with the combined weight, because each sample costs reads of its whole block.
+/// Draws the samples of one table. A large record may be drawn hundreds of times. Those draws are
+/// combined into one sample with their total weight, so that its block isn't read hundreds of
+/// times.
 fn draw(table: &Table, stratum_bytes: u64) -> lsm_tree::Result<Vec<Sample>> {
-    // Evenly spaced offsets could coincide with a pattern in the keys.
+    // Pick a pseudorandom offset in each stratum. Evenly spaced offsets could coincide with a
+    // pattern in the keys.
     let offset_in = |stratum: u64| {
         stratum * stratum_bytes + xxh3_64_with_seed(&stratum.to_le_bytes(), table.id()) % stratum_bytes
     };
@@ -141,7 +144,8 @@ fn key_at(records: &[InternalValue], offset: u64, block_bytes: u64) -> Option<&[
 }
 
 /// Estimates how many of a sample's bytes compression would save. Only users' values are
-/// considered. The revisions in records always compress a little, which isn't worth slower reads.
+/// considered. The revision numbers in records always compress a little, but that gain isn't worth
+/// the slower reads.
 fn try_compression(table: &Table, sample: &Sample) -> lsm_tree::Result<u64> {
     let mut values = Vec::new();
     let mut tried_bytes = 0;
@@ -158,8 +162,9 @@ fn try_compression(table: &Table, sample: &Sample) -> lsm_tree::Result<u64> {
     Ok(sample.bytes * saved_bytes(&values) / tried_bytes.max(1) as u64)
 }
 
-/// Estimates how many bytes compression would save in a batch that is still in memory. Each trial
-/// represents the values up to the next trial.
+/// Estimates how many bytes compression would save in writes that are still in memory. The values
+/// are divided into strata. The beginning of each stratum is compressed, and the saving is
+/// extrapolated to the whole stratum.
 pub(super) fn compressible_bytes(overlay: &Overlay) -> u64 {
     let stratum_bytes = (overlay.bytes() / BATCH_TRIALS).max(TRIAL_BYTES as u64);
     let mut trial = Vec::new();

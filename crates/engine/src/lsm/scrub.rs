@@ -1,8 +1,14 @@
-//! Implements [`Integrity`], the interface for scrubs, for the disk engine's current store.
+//! Lets a scrub (a background check for corruption) check the disk engine's current *store*, which
+//! is the directory with its LSM tree. This module implements [`Integrity`] for the store.
 //!
-//! Every checkpoint writes a new manifest and `current`, and can rewrite `owner`. A table exists
-//! only on disk. A start doesn't read whole tables, so the corrupt ones are listed in a file.
-//! Otherwise the store would count as a copy again after a restart (S11).
+//! The next checkpoint can repair the small files by rewriting them. These are the manifest (the
+//! list of tables), `current` (which names the manifest) and `owner` (which names the store).
+//!
+//! A corrupt table can't be rewritten, because its data exists only on disk. A peer's snapshot must
+//! replace the store. Until then, the ids of the corrupt tables are kept in a file, because a
+//! restart doesn't read whole tables and wouldn't notice them. The store would then count as an
+//! intact copy of the state, and acceptors could discard slots too early (rule S11 of the
+//! specification).
 
 use std::io::Read;
 use std::sync::{Arc, Mutex};
@@ -32,7 +38,8 @@ struct Store {
     prefix: String,
     /// The manifest that the running scrub checks.
     listed_manifest: Option<u64>,
-    /// A manifest's number, and the name of the corrupt file: that manifest or `current`.
+    /// Set if the manifest or `current` is corrupt. It holds the number of the manifest at that
+    /// time, and the name of the corrupt file.
     corrupt_manifest: Option<(u64, String)>,
     is_owner_corrupt: bool,
 }
@@ -55,8 +62,8 @@ impl StoreIntegrity {
         lock(&self.0).as_ref().and_then(Store::corrupt_table).is_some()
     }
 
-    /// The scrub target for a table. A table that passes the check is removed from the corrupt
-    /// list, because its volume may only have been unavailable before.
+    /// The scrub target for a table. If a table that was listed as corrupt passes the check, it is
+    /// removed from the list. The earlier failure may have been caused by an unavailable volume.
     fn table_target(&self, name: String, checksum: u128) -> ScrubTarget {
         let ScrubTarget { name, verify } = hashed_target(name, checksum);
         let shared = Arc::downgrade(&self.0);
@@ -111,8 +118,8 @@ impl Integrity for StoreIntegrity {
             return is_in_use;
         }
 
-        // The finding is obsolete if there is a newer manifest, because that changes `current` and
-        // removes the manifest that the scrub checked.
+        // The file is the manifest or `current`. Ignore the finding if a newer manifest was written
+        // since the scrub began, because that has replaced both files.
         let newest = store.tree.newest_manifest();
         let is_in_use = name.starts_with(&store.prefix) && store.listed_manifest == Some(newest);
         if is_in_use {
@@ -137,7 +144,8 @@ impl Integrity for StoreIntegrity {
 
 impl Store {
     fn new(tree: &Tree) -> Store {
-        // Without the list, the next scrub finds these tables again.
+        // Load the saved list of corrupt tables. If it can't be read, the next scrub finds them
+        // again.
         let list = std::fs::read_to_string(tree.folder().join(CORRUPT_TABLES)).unwrap_or_default();
         tree.tables().corrupt_ids().extend(list.lines().filter_map(|line| line.parse::<u64>().ok()));
         Store {

@@ -1,4 +1,8 @@
-//! Snapshots of the disk engine.
+//! Read-only views of the disk engine's keys at one moment, with point reads and range scans.
+//!
+//! A view consists of the LSM tree's tables, and the *overlays* (memtables) with the newer writes.
+//! A scan reads its range in *slices* of limited size. If it doesn't need the values, it reads the
+//! *key index*, which is a copy of the keys without their values.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -18,11 +22,11 @@ use super::span_counts::SpanCounts;
 use super::tables::Tables;
 use super::tree::Tree;
 
-/// The cost of a seek, expressed as bytes read. A scan steps through a smaller gap instead of
-/// seeking past it.
+/// A seek costs about as much as reading this many bytes. So a scan seeks past a *gap* (a range
+/// with only tombstones) only after it has stepped through that much of it.
 const SEEK_BYTES: u64 = 4 << 10;
 /// In a range with large blocks, a slice looks up this many records individually before it switches
-/// to reading whole blocks.
+/// to an ordinary scan.
 const MAX_LOOKUPS: usize = 128;
 
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>;
@@ -40,7 +44,8 @@ pub struct DiskSnapshot {
     len: u64,
     /// Whether scans read the key index.
     uses_index: bool,
-    /// Within [`Snapshot::try_read`], the first error. Elsewhere, an error stops the process.
+    /// Within [`Snapshot::try_read`], this receives the first read error. If it is `None`, a read
+    /// error stops the process.
     failure: Option<Arc<OnceLock<EngineError>>>,
 }
 
@@ -89,7 +94,8 @@ impl DiskSnapshot {
         self.failure.as_ref().is_some_and(|failure| failure.get().is_some())
     }
 
-    /// The key index only saves time, so it isn't read while it may be the corrupt part of a table.
+    /// Whether the key index may be read. It is avoided if any table is corrupt, because the
+    /// corruption may be in the index, and the records give the same results.
     fn has_usable_index(&self) -> bool {
         self.tables.is_indexed() && self.tables.corrupt_table().is_none()
     }
@@ -146,12 +152,14 @@ impl DiskSnapshot {
                 }
             };
 
-            // After an error, records are missing. Other scans would skip them as part of a gap.
+            // Stop before reporting a gap. After a read error, records are missing from this scan,
+            // and other scans would skip them if they were reported as part of a gap.
             if self.has_failed() {
                 return None;
             }
 
-            // The gap ends at its last tombstone, so that puts at a queue's tail don't split it.
+            // End the gap at its last tombstone, not at the next record. In a queue, new keys are
+            // put right after the deleted ones, and would otherwise keep splitting the gap.
             if is_gap && let Some(last) = last_tombstone {
                 let from = last_record.as_ref().map_or(first, |entry| Bound::Excluded(entry.key()));
                 self.gaps.report(from, last.key());
@@ -166,9 +174,9 @@ impl DiskSnapshot {
         }
     }
 
-    /// Reads the first keys from the key index, and looks up their records individually. A merging
-    /// scan would read ahead in each run, and so load large values that are outdated or outside the
-    /// range.
+    /// Reads the first keys from the key index, and looks up their records individually. This is
+    /// for ranges with large values. An ordinary scan reads ahead in all overlapping tables, and so
+    /// would load large values that are outdated or outside the range.
     fn slice_by_lookups(
         &self,
         first: Bound<&[u8]>,

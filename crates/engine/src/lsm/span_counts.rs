@@ -3,8 +3,8 @@
 //! two ends of the range.
 //!
 //! A count creates spans as it scans. Each write that creates or deletes a key updates the span
-//! that contains the key. Spans describe keys and not tables, so they stay valid across checkpoints
-//! and merges.
+//! that contains the key. A span is a range of keys, not a place in a file, so it stays valid
+//! across checkpoints and compactions.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,12 +16,13 @@ use synod_store::Snapshot;
 
 /// A store with fewer keys doesn't use the cache, because a scan is about as fast.
 const MIN_STORE_KEYS: u64 = 1_024;
-/// A new span has this many keys, or more if the store would otherwise have over [`USUAL_SPANS`].
+/// A new span has at least this many keys. In a large store it has more, so that about
+/// [`USUAL_SPANS`] spans cover all keys.
 const MIN_SPAN_KEYS: u64 = 64;
 const USUAL_SPANS: u64 = 8_192;
 /// A span that has grown by this factor is dropped, so that the next count splits its range again.
 const MAX_GROWTH: u64 = 4;
-/// The cache is cleared when it exceeds this size, which bounds its memory (I14).
+/// The cache is cleared when it exceeds this size, which bounds its memory.
 const MAX_BYTES: usize = 4 << 20;
 /// The memory that a span takes in addition to its bounds.
 const SPAN_BYTES: usize = 160;
@@ -30,8 +31,9 @@ const STEP_BYTES: u64 = 128;
 /// The cost of beginning a scan, expressed as bytes read.
 const SEEK_BYTES: u64 = 16 << 10;
 
-/// The cache of spans. Clones share one cache until one of them creates or deletes a key (copy on
-/// write). Until then, the spans that a count finds in a snapshot also benefit the storage.
+/// The cache of spans. The storage and its snapshots each have a clone. The clones share one cache
+/// until the storage creates or deletes a key (copy on write). Until then, the spans that a count
+/// finds in a snapshot also benefit later snapshots.
 #[derive(Clone, Default)]
 pub(super) struct SpanCounts(Arc<Shared>);
 
@@ -79,7 +81,7 @@ impl SpanCounts {
         }
     }
 
-    /// [`Snapshot::count_slice`] for the snapshot that this cache belongs to.
+    /// Implements [`Snapshot::count_slice`] for the snapshot that this cache belongs to.
     pub(super) fn count(
         &self,
         snapshot: &impl Snapshot,
@@ -130,8 +132,8 @@ fn span_keys(len: u64) -> u64 {
     (len / USUAL_SPANS).max(MIN_SPAN_KEYS)
 }
 
-/// Scans `keys` and divides them into at least one span, stopping after about `max_bytes`. The
-/// spans' bounds are copied, so that they don't keep the buffer of a request alive.
+/// Scans `keys`, stopping after about `max_bytes`, and divides the scanned range into one or more
+/// spans. The spans' bounds are copied, so that they don't keep the buffer of a request alive.
 fn scan(snapshot: &impl Snapshot, keys: &KeyRange, max_bytes: u64) -> Vec<Span> {
     let full = span_keys(snapshot.len());
     let mut spans = Vec::new();

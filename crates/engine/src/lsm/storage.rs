@@ -1,5 +1,8 @@
-//! The disk engine's [`Storage`]: point reads with prefetching, and writes into the overlay. A full
-//! overlay applies backpressure, which bounds the memory (I14).
+//! The disk engine's implementation of [`Storage`]: point reads with prefetching, and writes.
+//!
+//! Writes go into an *overlay* (a memtable), which the next checkpoint stores in the LSM tree. When
+//! the overlay is full, the learner waits for a checkpoint, which bounds the memory (invariant I14
+//! of the specification).
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -26,11 +29,14 @@ use super::tree::Tree;
 
 /// The maximum number of keys in one prefetch.
 const MAX_PREFETCH_KEYS: Cap<usize> = Cap::size(256, 1..=4);
-/// Fewer gets aren't prefetched, because they would be read sequentially anyway.
+/// A request with fewer keys isn't prefetched, because so few keys wouldn't be read in parallel
+/// anyway.
 const MIN_PREFETCH_KEYS: usize = 5;
-/// Prefetched values above this many bytes are not kept; they are read again, from the block cache.
+/// A prefetched value above this many bytes isn't kept. When it is needed, it is read again from
+/// the block cache.
 const MAX_PREFETCH_VALUE_BYTES: Cap<usize> = Cap::size(32 << 10, 1..=40);
-/// A probe for a [gap](super::gaps) reads at most this many bytes.
+/// After some deletes, a short scan looks for a [gap](super::gaps), which is a range with only
+/// tombstones. That scan reads at most this many bytes.
 const PROBE_BYTES: u64 = 512 << 10;
 
 /// Records that were read ahead from the tree. `None` means that the key doesn't exist.
@@ -52,8 +58,8 @@ pub struct DiskStorage {
     deleted_bytes: u64,
     /// Number of keys.
     len: u64,
-    /// Whether the tree has a checkpoint. Before the first one, writes may go to the tree at any
-    /// time.
+    /// Whether the tree has a checkpoint. Until it has one, it holds no state that must be
+    /// preserved, so the overlay may be *spilled* (written to the tree) at any time.
     has_checkpoint: bool,
     /// The overlay size at which writes are spilled to the tree before the first checkpoint.
     spill_bytes: u64,
@@ -145,7 +151,8 @@ impl DiskStorage {
         self.gaps.get_mut().on_overlay_end(&self.live);
         match self.flusher().spill(&self.live) {
             Ok(()) => (self.live, self.spill_at_bytes) = (Overlay::default(), self.spill_bytes),
-            // The learner stops when the storage is full, so the overlay can't grow much more.
+            // Keep the overlay in memory. It won't grow without bound, because the learner stops
+            // writing once `is_full` returns true.
             Err(error) if error.is_no_space() && self.live.bytes() < 2 * self.max_overlay_bytes => {
                 self.spill_at_bytes = 2 * self.live.bytes();
             }
@@ -271,9 +278,9 @@ impl Storage for DiskStorage {
     }
 
     fn on_cluster_version(&mut self, version: ClusterVersion) {
-        // A new store may be compressed immediately, because no release reads it until `owner`
-        // names it, with the format of its first checkpoint. Once that checkpoint has begun, the
-        // checkpoint writer decides.
+        // Older releases can't read compressed tables, so the `owner` file must make them refuse
+        // the tree. A new tree may be compressed at once, because its first checkpoint will write
+        // such an `owner`. For any other tree, the checkpoint writer decides.
         let is_new = !self.has_checkpoint && self.frozen.is_none();
         if is_new && StoreFormat::of(Some(version)) == StoreFormat::Compressed {
             self.tree.allow_compression();
@@ -281,8 +288,8 @@ impl Storage for DiskStorage {
     }
 
     fn on_bulk_load(&mut self) {
-        // The source may be compressed and fill a disk of similar size, so compress regardless of
-        // how well the first keys do.
+        // Compress regardless of how well the first keys compress. The state may come from a
+        // compressed tree that fills a disk of similar size, and then wouldn't fit uncompressed.
         self.tree.request_compression();
     }
 

@@ -1,12 +1,15 @@
-//! The data directory of a learner with the disk engine. It holds one store for the state, and a
-//! second one during a snapshot transfer.
+//! Manages the data directory of a learner with the disk engine. The state is in a *store*, which
+//! is a subdirectory with an LSM tree. While the learner receives a peer's snapshot, it builds a
+//! second store.
 //!
-//! Each store is a directory `store-<number>`, and newer stores have higher numbers. The file
-//! `owner` names the learner and the current store. After the first checkpoint of a new store is
-//! synced, `owner` is replaced atomically, and older stores are removed, so a crash leaves one
-//! complete state (I16). At startup, all other stores are removed without being read. If the
-//! current store is corrupt, it is quarantined, and the learner starts empty and fetches a snapshot
-//! from a peer. Checkpoints of the memory engine are [converted](super::convert).
+//! Each store is named `store-<number>`, and newer stores have higher numbers. The file `owner`
+//! names the learner and the current store. After the first checkpoint of a new store is synced,
+//! `owner` is replaced atomically, and older stores are removed. So a crash leaves one complete
+//! state (invariant I16 of the specification).
+//!
+//! At startup, all stores except the current one are removed without being read. If the current
+//! store is corrupt, it is *quarantined* (renamed), and the learner starts empty and fetches a
+//! snapshot from a peer. Checkpoint files of the memory engine are [converted](super::convert).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,15 +40,16 @@ use crate::integrity::Integrity;
 
 /// Writes checkpoints of the state into its store.
 pub struct LsmCheckpointWriter {
-    /// This field is first, so that its merge ends before `directory` is dropped and unlocked.
+    /// Runs the tree's merges (compactions). This field is first, so that on drop a running merge
+    /// ends before `directory` is unlocked.
     merger: Merger,
     directory: Directory,
     learner: LearnerId,
     owner: Option<OwnerFile>,
     /// The store of the last checkpoint.
     written: Option<Flusher>,
-    /// The slot of a checkpoint that is written but not committed yet, and the contents of `owner`
-    /// that will commit it.
+    /// Set between the two steps of a checkpoint that changes `owner`. It holds the checkpoint's
+    /// slot, and the new contents of `owner`.
     pending_owner: Option<(Slot, OwnerFile)>,
     integrity: StoreIntegrity,
 }
@@ -213,7 +217,7 @@ fn quarantine(directory: &Path, folder: &Path, exists: bool) -> Result<PathBuf, 
     Ok(renamed)
 }
 
-/// Ignores a merge's error if the disk is full. The merge after the next checkpoint tries again.
+/// Ignores a merge's error if the disk is full. The merge is tried again after the next checkpoint.
 fn ignore_disk_full(merged: Result<bool, EngineError>) -> Result<bool, String> {
     match merged {
         Err(error) if !error.is_no_space() => Err(error.to_string()),
@@ -229,19 +233,21 @@ impl LsmCheckpointWriter {
         self.merger.use_thread();
     }
 
-    /// The handle through which a scrub checks the current store.
+    /// The handle through which a scrub (a background check for corruption) finds the store's
+    /// files.
     #[doc(hidden)]
     pub fn integrity(&self) -> Box<dyn Integrity> {
         Box::new(self.integrity.clone())
     }
 
-    /// Fails if the data directory has been replaced. The tree writes by path, so its files would
-    /// otherwise end up in whichever directory is at that path.
+    /// Fails if another directory has taken the place of the data directory, as when a volume is
+    /// mounted there. The tree opens its files by path, so it would write into that other
+    /// directory.
     fn check_directory(&self) -> Result<(), String> {
         self.directory.check_not_replaced().map_err(|error| error.to_string())
     }
 
-    /// Keeps a corrupt store that has been replaced, for diagnosis.
+    /// Quarantines a corrupt store that a new one has replaced, so that it can be examined.
     fn set_aside(&self, replaced: OwnerFile) {
         let directory = self.directory.path();
         match quarantine(directory, &replaced.store_dir(directory), true) {
@@ -255,9 +261,11 @@ impl LsmCheckpointWriter {
     /// Before a checkpoint of `tree`, waits for the running merge in two cases:
     ///
     /// - The merge is in an older store, which is about to be removed.
-    /// - Free space is so low that the disk might be unable to merge a backlog. This doesn't wait
-    ///   for a rewrite of the whole tree, which takes too long, and which aborts if its space runs
-    ///   out.
+    /// - Free space is low. If checkpoints kept overtaking the merges, the disk might later lack
+    ///   the space to catch up.
+    ///
+    /// The second case doesn't apply to a rewrite of the whole tree. That takes too long to wait
+    /// for, and it aborts by itself if its space runs out.
     fn wait_for_merge_before(&mut self, tree: &Tree) -> Result<(), String> {
         let Some(merged) = &self.written else { return Ok(()) };
         self.merger.on_checkpoint();
@@ -294,8 +302,9 @@ impl CheckpointWriter for LsmCheckpointWriter {
         let flusher = self.written.insert(Flusher::new(snapshot.keys().tree().clone()));
         let (result, number) = (flusher.write_checkpoint(&snapshot), store_number(flusher.folder()));
 
-        // The directory may have been replaced during the write. If such a checkpoint were reported
-        // as durable, acceptors would truncate a part of the log that the original directory lacks.
+        // Check again, because the directory may have been replaced during the write. The original
+        // directory then lacks this checkpoint. If it were reported as durable, acceptors would
+        // discard slots that this learner still needs.
         self.check_directory()?;
         match result {
             Err(error) if error.is_no_space() => return Ok(CheckpointStep::Over(None)),
@@ -346,14 +355,14 @@ impl CheckpointWriter for LsmCheckpointWriter {
         let Some(store) = &self.written else { return Ok(false) };
         self.check_directory()?;
 
-        // A merge that reads a corrupt block stops the process, so postpone merges as long as
-        // possible.
+        // If a table is corrupt, postpone merges as long as possible. A merge that reads the
+        // corrupt block would stop the process.
         if self.integrity.has_corrupt_table() && !store.tree().has_backlog() {
             return Ok(false);
         }
 
-        // Allow compression only once `owner` durably records that format. An earlier release would
-        // mistake a compressed table for corruption.
+        // Allow compression only after `owner` has the format that makes earlier releases refuse
+        // the store. They would mistake a compressed table for corruption.
         let owner = self.owner.filter(|owner| Some(owner.number) == store_number(store.folder()));
         if owner.is_some_and(|owner| owner.format == StoreFormat::Compressed) {
             store.tree().allow_compression();
@@ -378,9 +387,10 @@ impl StoreFactory {
         open(&store_path(&self.directory, self.number), self.limits, self.options)
     }
 
-    /// Creates an empty storage for a snapshot transfer. Returns `None` if the disk is full.
-    /// `state` is the learner's current storage. If the most recently created store is a different
-    /// one, it is left over from an earlier transfer, and is removed.
+    /// Creates an empty storage to receive a peer's snapshot. Returns `None` if the disk is full.
+    ///
+    /// `state` is the learner's current storage. If a newer store was created, it is left over from
+    /// an earlier snapshot transfer, and is removed first.
     pub fn create_empty(&mut self, state: &DiskStorage) -> Result<Option<DiskStorage>, String> {
         let last = store_path(&self.directory, self.number);
         if state.flusher().folder() != last {

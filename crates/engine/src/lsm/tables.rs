@@ -1,10 +1,11 @@
-//! A pinned version of the tree's SSTables. All reads go through this type instead of the read API
-//! of `lsm-tree`, for three reasons:
+//! `Tables`: an immutable view of the LSM tree's tables (SSTables) at one moment. All reads go
+//! through this type instead of the read API of `lsm-tree`, for three reasons:
 //!
-//! 1. The tree locks its readers out while it syncs a manifest.
-//! 2. It hides deleted keys, so one step of its scan may take any time.
-//! 3. Its snapshots keep every table that is written after them, until a later compaction. Here a
-//!    table's file goes as soon as neither the tree nor a reader has it.
+//! 1. `lsm-tree` blocks its readers while it syncs a manifest (the file that lists the tables).
+//! 2. Its scans skip deleted keys internally, so a single step may take arbitrarily long.
+//! 3. Its snapshots keep even the tables that are written after them on disk, until a later
+//!    compaction. With this type, a table's file is removed as soon as neither the tree nor a view
+//!    uses it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -22,23 +23,25 @@ use super::run_heap::RunHeap;
 use super::{block_prefix, encoding};
 use crate::integrity::lock;
 
-/// If a table's blocks have this size on average, reads of small records avoid loading them.
+/// A table's blocks count as large if they have this size on average. Reads of small records then
+/// avoid loading whole blocks.
 const LARGE_BLOCK_BYTES: u64 = 32 << 10;
 
 pub(super) struct Tables {
-    /// The newest first. The tables of a run are in order, and share no keys.
+    /// The runs, newest first. A *run* is a sorted sequence of tables whose keys don't overlap.
     runs: Vec<Vec<Table>>,
     manifest: u64,
     is_indexed: bool,
-    /// Whether the longest keys lie in [buckets](long_keys).
+    /// Whether the cluster allows keys that are too long for `lsm-tree`. Such keys are grouped in
+    /// [buckets](long_keys) by their *stem*, which is the part that fits.
     has_buckets: bool,
     /// The size of each table before compression.
     uncompressed_bytes: BTreeMap<u64, u64>,
-    /// The tables that are known to be corrupt. All versions of a tree share this set.
+    /// The ids of the tables that were found corrupt. All views of a tree share this set.
     corrupt_ids: Arc<Mutex<BTreeSet<u64>>>,
 }
 
-/// The tables of a run that may have `key` or later ones.
+/// The tables of a run that may contain `key` or greater keys.
 fn from<'a>(run: &'a [Table], key: &[u8]) -> &'a [Table] {
     &run[run.partition_point(|table| table.metadata.key_range.max()[..] < *key)..]
 }
@@ -63,12 +66,13 @@ impl Tables {
         lock(&self.corrupt_ids)
     }
 
-    /// A merge can replace a table without reading its corrupt part, such as a filter.
+    /// A corrupt table that is part of this view, if any. `corrupt_ids` may also list tables that
+    /// are gone, because a compaction can replace a table without reading its corrupt part.
     pub(super) fn corrupt_table(&self) -> Option<u64> {
         self.corrupt_ids().iter().copied().find(|id| self.contains(*id))
     }
 
-    /// The number of the manifest that lists them.
+    /// The number of the manifest that lists these tables.
     pub(super) fn manifest(&self) -> u64 {
         self.manifest
     }
@@ -77,7 +81,8 @@ impl Tables {
         self.all().any(|table| table.id() == id)
     }
 
-    /// Whether the [key index](super::key_index) fits the records.
+    /// Whether the [key index](super::key_index), a copy of the keys without their values, is up to
+    /// date.
     pub(super) fn is_indexed(&self) -> bool {
         self.is_indexed
     }
@@ -118,8 +123,8 @@ impl Tables {
         Ok(None)
     }
 
-    /// Repeats a failed lookup in a table that is known to be corrupt. The corrupt part may be its
-    /// filter, which a scan doesn't read.
+    /// If a lookup has failed in a table that is known to be corrupt, repeats it as a scan. The
+    /// corrupt part may be the table's Bloom filter, which a scan doesn't read.
     #[cold]
     fn get_without_filter(
         &self,
@@ -134,7 +139,7 @@ impl Tables {
         table.range((only.clone(), only)).next().transpose()
     }
 
-    /// Whether a run that is newer than this one has a record or a tombstone for `key`.
+    /// Whether a run that is newer than `run` has a record or a tombstone for `key`.
     pub(super) fn has_newer(&self, key: &[u8], run: usize) -> lsm_tree::Result<bool> {
         Ok(self.newest(&self.runs[..run], key)?.is_some())
     }
@@ -246,9 +251,9 @@ impl Tables {
         RunHeap::new(runs.collect())
     }
 
-    /// Finds the key range of a table whose keys are all deleted. The tables within that range can
-    /// be dropped without compaction. None of them has a tombstone, so no older record can
-    /// reappear.
+    /// Finds a table whose keys have all been deleted, and returns its key range. All tables within
+    /// that range can be dropped without a compaction. A range is returned only if none of those
+    /// tables has a tombstone, because dropping a tombstone could bring back an older record.
     pub(super) fn dead_range(&self) -> lsm_tree::Result<Option<&KeyRange>> {
         let deleting = self.all().filter(|table| table.tombstone_count() > 0);
         let deleting: Vec<&KeyRange> = deleting.map(|table| &table.metadata.key_range).collect();

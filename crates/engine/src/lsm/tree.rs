@@ -1,10 +1,14 @@
-//! The LSM tree on disk, as a wrapper around `lsm-tree` that writes batches and runs merges. It
-//! accepts only sorted batches of writes, and ingests each as new tables.
+//! The disk engine's LSM tree, as a wrapper around `lsm-tree`. It writes batches and runs merges.
+//!
+//! - A *batch* is a sorted, atomic set of writes, usually a checkpoint. It becomes new *tables*
+//!   (SSTables) in level 0. A *run* is a sorted sequence of tables whose keys don't overlap.
+//! - A *merge* is a compaction. A *rewrite* is a merge of the whole tree.
+//! - New tables are *published* when they are made visible to readers.
 //!
 //! A manifest lists all tables of the tree, and the file `current` names the manifest. New tables
-//! are synced before `current` names their manifest, and a failed sync is never retried (S3). After
-//! a crash at any point, the tree therefore has all of a batch or none of it, and there is no
-//! journal to replay.
+//! are synced before `current` names their manifest, and a failed sync is never retried (rule S3 of
+//! the specification). After a crash at any point, the tree therefore has all of a batch or none of
+//! it, and there is no journal to replay.
 
 use std::fs::File;
 use std::io;
@@ -40,16 +44,18 @@ use crate::integrity::lock;
 
 /// The maximum number of table files that are open at once.
 const MAX_OPEN_FILES: u64 = 400;
-/// A table is synced in parts of this size, like RocksDB's `bytes_per_sync`. Otherwise an
-/// acceptor's vote on the same disk would wait for the whole table.
+/// A table is synced in parts of this size, like RocksDB's `bytes_per_sync`. One large sync would
+/// delay the votes of an acceptor on the same disk.
 const SYNC_BYTES: u64 = 2 << 20;
-/// The maximum number of compactions after one batch. Each may make another necessary, one level
-/// deeper.
+/// The maximum number of merges in one call of `compact_on`. Each merge may make another necessary,
+/// one level deeper.
 const MAX_COMPACTIONS: usize = 4;
-/// The maximum number of level-0 runs that wait for compaction. A manifest can list 255.
+/// With this many level-0 runs, further batches fail. A manifest can list at most 255 runs per
+/// level.
 const MAX_L0_RUNS: usize = 100;
-/// With up to this many level-0 runs, a batch interrupts a running merge immediately. For each
-/// further run, the merge may write another half table before the batch gets its turn.
+/// With up to this many level-0 runs, a batch interrupts a running merge immediately. With more
+/// runs, the batch waits, so that merges can catch up. For each extra run, the merge may first
+/// write another half table.
 const SLOWDOWN_L0_RUNS: usize = 16;
 /// With this many level-0 runs, a batch waits until the running merge ends.
 const STOP_L0_RUNS: usize = 40;
@@ -58,16 +64,17 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// A tombstone counts as this many bytes of waste in addition to its key, because scans have to
 /// step over it.
 const TOMBSTONE_BYTES: u64 = 256;
-/// After a rewrite has filled the disk, rewrites are skipped for this many rounds. The reported
-/// free space may be misleading because of a disk quota.
+/// After a rewrite has filled the disk, this many opportunities for a rewrite are skipped. Checking
+/// the free space isn't enough, because it doesn't reflect a disk quota.
 const REWRITE_BACKOFF: u32 = 100;
-/// The usual size of a data block, which is also the size of a partition of a table's index.
+/// The usual size of a data block. A table's index is split into partitions of this size too.
 const BLOCK_BYTES: usize = 4 << 10;
 const MAX_BLOCK_BYTES: usize = 1 << 20;
-/// A table's index has one key for each data block, and one key for each partition of that index is
-/// pinned in memory. Blocks are enlarged until at most one in this many keys is pinned.
+/// The first level of a table's index stays in memory (is *pinned*), and has one key for each index
+/// partition. With long keys, that could take too much memory. So data blocks are enlarged, which
+/// shrinks the index, until at most one in this many keys is pinned.
 const KEYS_PER_PINNED_KEY: usize = 64;
-/// A scan may hold this many bytes of blocks, however small the overlay is.
+/// The lower bound on the memory limit of a scan. See `are_scans_too_large`.
 const MIN_SCAN_BYTES: u64 = 16 << 20;
 
 /// A handle on a tree, which is shared by its storage, its flusher and snapshots.
@@ -76,17 +83,17 @@ pub(super) struct Tree(Arc<Shared>);
 
 struct Shared {
     folder: PathBuf,
-    /// The tree of `lsm-tree`. This lock is acquired for writing only to change the format of new
+    /// The tree of `lsm-tree`. This `RwLock` is locked exclusively only to change the format of new
     /// tables, and only while `write_lock` is held.
     tree: RwLock<AnyTree>,
     /// The published tables, which readers use.
     tables: Mutex<Arc<Tables>>,
-    /// The number and checksum of the published manifest. `lsm-tree` doesn't keep the checksum, so
-    /// it is read back from `current`. If that read fails, scrubs skip both files until the next
-    /// manifest.
+    /// The number and checksum of the published manifest, for scrubs (checks for corruption).
+    /// `lsm-tree` doesn't keep the checksum, so it is read back from `current`. If that read fails,
+    /// this is `None`, and scrubs skip the manifest and `current`.
     current: Mutex<Option<(u64, u128)>>,
-    /// The target size of a compacted table in bytes. It is about the size of one batch, so that no
-    /// compaction delays many batches.
+    /// The target size of a merged table in bytes. It is about the size of one batch, so that a
+    /// single merge doesn't delay many batches.
     table_bytes: u64,
     /// Locked while the tree is written or compacted.
     write_lock: WriteLock,
@@ -97,16 +104,16 @@ struct Shared {
     max_key_bytes: u64,
     /// The size of the blocks of new tables.
     block_bytes: AtomicUsize,
-    /// The bytes of tables that batches have added since the last review.
+    /// The bytes of tables that batches have added since the last call of `take_added_bytes`.
     added_bytes: AtomicU64,
     /// Whether a merge has filled the disk since the last batch.
     has_filled_disk: AtomicBool,
-    /// Whether compression is allowed, because releases that can't read compressed tables can't
-    /// open this store.
+    /// Whether compression is allowed. It is allowed only if older releases, which can't read
+    /// compressed tables, will refuse to open this tree.
     may_compress: AtomicBool,
     /// Whether new tables should be compressed as soon as `may_compress` is set.
     wants_compression: AtomicBool,
-    /// Whether the running merge could have been postponed.
+    /// Whether the running merge isn't urgent. Only such a merge pauses.
     is_optional: AtomicBool,
     /// Whether the running merge may pause, which is the case while nothing waits for it.
     may_pause: AtomicBool,
@@ -128,7 +135,8 @@ struct RunningRewrite {
 #[derive(Default)]
 struct Rewrites {
     sampler: Sampler,
-    /// See [`REWRITE_BACKOFF`].
+    /// The number of opportunities for a rewrite that are still to be skipped. See
+    /// [`REWRITE_BACKOFF`].
     skips: u32,
     /// Whether the lack of free space has already been logged.
     has_warned: bool,
@@ -151,19 +159,20 @@ impl Tree {
         }
 
         let (next, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
-        // A daemon reserves a quarter of its file descriptors for its own use, and may have several
-        // trees open. Each tree therefore gets a sixteenth.
+        // A daemon reserves up to a quarter of its file descriptors for itself. It may have several
+        // trees open, so each tree gets a sixteenth of all descriptors.
         let files = (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 16).clamp(4, MAX_OPEN_FILES);
         let hook = MergeHook::default();
         let config = Config::new(folder, next.clone(), visible.clone())
             .with_compaction_filter_factory(Some(Arc::new(hook.clone())))
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes)))
             .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES as u32))
-            // The default of `lsm-tree` would write tables that Synod's earlier releases can't
-            // read.
+            // Disable compression, because Synod's earlier releases can't read compressed tables.
+            // It is enabled later, if that is allowed.
             .data_block_compression_policy(CompressionPolicy::disabled())
             .index_block_compression_policy(CompressionPolicy::disabled())
-            // Otherwise a read that misses the cache loads a table's whole index.
+            // Partition the indexes and filters. Otherwise a read that misses the cache would load
+            // a table's whole index.
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(true))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(files as usize))));
@@ -238,8 +247,8 @@ impl Tree {
         self.0.tree.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Pauses a merge that isn't urgent once for each sync, to leave the disk and the CPU to other
-    /// work.
+    /// Pauses a merge that isn't urgent after every `SYNC_BYTES`, to leave the disk and the CPU to
+    /// other work.
     fn pace(&self) {
         let Shared { unsynced_bytes, is_optional, may_pause, .. } = &*self.0;
         if unsynced_bytes.load(Relaxed) >= SYNC_BYTES && is_optional.load(Relaxed) && may_pause.load(Relaxed)
@@ -295,8 +304,7 @@ impl Tree {
         self.0.wants_compression.store(true, Relaxed);
     }
 
-    /// Enlarges the blocks of new tables if keys of this length would otherwise pin too much of the
-    /// index in memory (I14).
+    /// Enlarges the blocks of new tables to suit keys of this length. See `KEYS_PER_PINNED_KEY`.
     pub(super) fn fit_blocks(&self, key_bytes: usize) {
         let blocks_per_partition = (BLOCK_BYTES / key_bytes.max(1)).max(1);
         let block_bytes =
@@ -316,16 +324,16 @@ impl Tree {
         self.0.added_bytes.swap(0, Relaxed)
     }
 
-    /// Counts written bytes, and after every `SYNC_BYTES` syncs the table that is being written.
-    /// That is the newest unpublished table.
+    /// Counts written bytes. After every `SYNC_BYTES`, syncs the table that is being written, which
+    /// is the newest unpublished table.
     fn on_written(&self, bytes: u64) -> io::Result<()> {
         if self.0.unsynced_bytes.fetch_add(bytes, Relaxed) < SYNC_BYTES {
             return Ok(());
         }
         self.0.unsynced_bytes.store(0, Relaxed);
 
-        // Failing to open the file is harmless, because durability needs only the sync at the
-        // table's end.
+        // Ignore a failure to open the file. This sync only spreads out the I/O, and the table is
+        // synced again when it is complete.
         let file = self.unpublished(0).next_back().and_then(|table| File::open(table).ok());
         file.map_or(Ok(()), |file| file.sync_data())
     }
@@ -339,24 +347,27 @@ impl Tree {
         self.tables().bytes()
     }
 
-    /// Whether every possible key fits into the key index.
+    /// Whether the key index (a copy of the keys without their values) can hold the longest allowed
+    /// key.
     pub(super) fn can_index(&self) -> bool {
         self.0.max_key_bytes <= key_index::MAX_KEY_BYTES
     }
 
-    /// Whether so many runs are waiting for a merge that further batches should be slowed down.
+    /// Whether so many runs are waiting for a merge that merging is urgent.
     pub(super) fn has_backlog(&self) -> bool {
         self.inner().l0_run_count() >= SLOWDOWN_L0_RUNS || self.are_scans_too_large()
     }
 
-    /// Whether a scan or merge would take more memory than the overlay may (I14). It holds one
-    /// block of each run, and a block is at least as large as one value.
+    /// Whether a scan or merge would take too much memory. It holds one block of each run, and a
+    /// block is at least as large as its largest value. The limit is that of the overlay, which
+    /// holds the writes that aren't in the tree yet.
     fn are_scans_too_large(&self) -> bool {
         self.tables().scan_bytes() > self.0.options.most_overlay_bytes.max(MIN_SCAN_BYTES)
     }
 
-    /// Removes the files of cleared and merged tables immediately, so that no background thread
-    /// removes them while the tree is being reopened. The caller must be the tree's only user.
+    /// Removes the files of cleared and merged tables immediately. Normally a background thread
+    /// does that, which could interfere with reopening the tree. The caller must be the tree's only
+    /// user.
     pub(super) fn remove_obsolete_tables(&self) {
         for table in self.unpublished(0) {
             // Most files have been removed already, and the next start removes any that remain.
@@ -364,8 +375,7 @@ impl Tree {
         }
     }
 
-    /// Publishes whether the key index matches the records, for this version of the tree and later
-    /// ones.
+    /// Records whether the key index is up to date, and publishes that to readers.
     pub(super) fn set_indexed(&self, is_indexed: bool) {
         let _write_lock = self.0.write_lock.for_batch(0);
         let tables = Tables::of(&self.inner(), Some(&self.tables()), is_indexed, self.0.max_key_bytes);
@@ -385,9 +395,9 @@ impl Tree {
         retry_read(|| Ok(self.tables().get(key)?))
     }
 
-    /// Writes a batch, sorted by key, and syncs it: all of it or nothing. If the disk is full
-    /// ([`EngineError::is_no_space`]), the tree is unchanged and can be used. After any other
-    /// failure, the process must end (S3).
+    /// Atomically writes and syncs a batch, which must be sorted by key. If the disk is full
+    /// ([`EngineError::is_no_space`]), the tree is unchanged and can still be used. After any other
+    /// failure, the process must end, because a failed sync must never be retried.
     pub(super) fn write(&self, set: impl Iterator<Item = Write>) -> Result<(), EngineError> {
         let runs = self.inner().l0_run_count();
         let merge_bytes = match runs {
@@ -405,8 +415,9 @@ impl Tree {
             return Err(EngineError::Uncompacted { runs });
         }
 
-        // If this batch has interrupted a merge, that merge holds a read lock on the tree. The next
-        // round of merges applies the format in that case.
+        // Apply the block size and compression, if possible. This fails if the batch has
+        // interrupted a merge, which holds a read lock on the tree. The next call of `reclaim`
+        // applies them then.
         if let Ok(mut tree) = self.0.tree.try_write() {
             self.apply_format(&mut tree);
         }
@@ -448,18 +459,18 @@ impl Tree {
         self.compact_on(Occasion::Batch, spare_bytes)
     }
 
-    /// Runs the merges that the [policy](super::policy) selects. Merges are postponed as far as
-    /// `spare_bytes` of free disk space allow. If the disk is full, the tree is unchanged. Returns
-    /// true if there may be more to do.
+    /// Runs the merges that the [policy](super::policy) selects. `spare_bytes` is the free disk
+    /// space: the more there is, the longer merges may be postponed. If the disk is full, the tree
+    /// is unchanged. Returns true if there may be more to do.
     pub(super) fn compact_on(&self, occasion: Occasion, spare_bytes: u64) -> Result<bool, EngineError> {
-        // Dropping dead tables comes first, because it needs no free space.
+        // First drop tables whose keys are all deleted, because that needs no free space.
         let has_dropped = self.drop_dead()?;
         if !has_dropped {
             self.reclaim(occasion)?;
         }
 
-        // After a merge has filled the disk, wait for the next batch. Otherwise each review would
-        // fill the disk again, and an acceptor may share that disk.
+        // After a merge has filled the disk, don't merge again until the next batch. Otherwise each
+        // periodic call would fill the disk again, which harms an acceptor that shares it.
         if occasion != Occasion::Batch && self.0.has_filled_disk.load(Relaxed) {
             return Ok(has_dropped);
         }
@@ -487,7 +498,7 @@ impl Tree {
         let before = self.tables().manifest();
 
         // With `SeqNo::MAX`, merges keep no old versions of a record. Snapshots don't need them,
-        // because they pin their own tables.
+        // because they keep reading the tables that existed when they were taken.
         match self.levels(spare_bytes).next_merge(occasion) {
             Merge::WithinL0 => {
                 self.0.is_optional.store(false, Relaxed);
@@ -653,8 +664,8 @@ impl Tree {
         // Batches may have been published while `work` was paused, so get the latest manifest
         // number.
         let number = self.tables().manifest();
-        // If `current` has already been replaced, the new tables are part of the state, and the
-        // change can't be undone.
+        // The disk is full, so undo the change by removing its files. That is impossible if
+        // `current` has already been replaced, because the new tables are then part of the state.
         if retry_read(|| manifest::read_current(folder))
             .ok()
             .flatten()
@@ -669,8 +680,8 @@ impl Tree {
         Err(error)
     }
 
-    /// Stops the process, because no later reply could be trusted (S3). If the store is corrupt,
-    /// this first leaves a marker for the next start.
+    /// Stops the process after a read or write has failed, because no later reply could be trusted.
+    /// If the tree is corrupt, this first leaves a marker file for the next start.
     pub(super) fn fail_stop(&self, error: impl Into<EngineError>) -> ! {
         let error = error.into();
         self.mark_if_corrupt(&error);
@@ -689,7 +700,7 @@ impl Tree {
 }
 
 /// Whether `error` means that wrong bytes were read. A missing file doesn't prove corruption,
-/// because it may return with its volume. The next start looks for that file again.
+/// because its volume may only be unmounted. The next start looks for that file again.
 fn is_corruption(error: &EngineError) -> bool {
     error.is_damage() && !error.io_error().is_some_and(is_missing)
 }

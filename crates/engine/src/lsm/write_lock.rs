@@ -1,10 +1,13 @@
-//! The lock that serializes changes to the tree. A long merge can pause and lend the lock to a
-//! waiting batch, so that a checkpoint doesn't wait for the whole merge. The batch is then said to
-//! *pass* the merge. Only one of the two runs at a time, so after a failure each knows which files
-//! it has left behind.
+//! The lock that serializes changes to the LSM tree. There are two main kinds of changes: a *batch*
+//! writes a checkpoint, and a *merge* compacts tables.
 //!
-//! The longer the backlog of merges, the more a merge writes before it lets the next batch pass, as
-//! in the gear scheduler of bLSM (Sears and Ramakrishnan, 2012). This slows writers down gradually.
+//! A long merge can pause and lend the lock to a waiting batch, so that a checkpoint doesn't wait
+//! for the whole merge. The batch is then said to *pass* the merge. The two never run at the same
+//! time, so that after a failure it is clear which unfinished files belong to which.
+//!
+//! The longer the backlog of merges, the more a merge writes before it lets the next batch pass.
+//! This slows writers down gradually, as in the gear scheduler of bLSM (Sears and Ramakrishnan,
+//! 2012).
 
 use std::io;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -18,12 +21,13 @@ pub(super) struct WriteLock {
 #[derive(Default)]
 struct State {
     holder: Holder,
-    /// Set while a batch is waiting: the number of bytes that the merge may write since the last
-    /// batch before it must pause.
+    /// Set while a batch is waiting. The merge must let it pass once `merged_bytes` reaches this
+    /// value.
     waiting: Option<u64>,
     /// The bytes that were merged since the last batch.
     merged_bytes: u64,
-    /// Whether a change has failed fatally, so that no further change is allowed (S3).
+    /// Whether a change has failed fatally. No further change is allowed then, because a failed
+    /// sync must never be retried (rule S3 of the specification).
     has_failed: bool,
 }
 
@@ -41,7 +45,7 @@ enum Holder {
     Lent,
 }
 
-/// When dropped, restores the lock's previous holder, which is the second field.
+/// Releases the lock when dropped, by giving it back to the previous holder (the second field).
 pub(super) struct Guard<'a>(&'a WriteLock, Holder);
 
 impl WriteLock {
@@ -99,8 +103,8 @@ impl WriteLock {
         if self.state().has_failed { Err(io::Error::other("an earlier write has failed")) } else { Ok(()) }
     }
 
-    /// Called before a merge writes a record of `bytes`. If a waiting batch is due, pauses until
-    /// that batch is written. Returns whether a batch has passed.
+    /// Called before a merge writes a record of `bytes`. If a batch is waiting and its turn has
+    /// come, pauses until that batch is written. Returns whether a batch has passed.
     pub(super) fn on_merged(&self, bytes: u64) -> io::Result<bool> {
         let mut state = self.state();
         state.merged_bytes += bytes;
@@ -116,9 +120,9 @@ impl WriteLock {
 }
 
 impl Guard<'_> {
-    /// Allows batches to pass the holder's merges from here on. Those merges must write their
-    /// output below level 0. In level 0, the output would count as newer than the batches that
-    /// passed.
+    /// Allows batches to pass the holder's merge from here on. That merge must write its output
+    /// below level 0. In level 0, the output would count as newer than the batches that passed, and
+    /// its old values would hide their writes.
     pub(super) fn let_batches_pass(&self) {
         self.0.give_to(Holder::Merge);
     }
