@@ -47,7 +47,7 @@ enum Fault {
     LateMount(Part, u32),
     /// The members get copies of their directories that lack acknowledged writes.
     OldCopy,
-    /// Another host runs with the first member's configuration, and with a copy of its data or none.
+    /// Another host runs with the first member's configuration, and perhaps a copy of its data.
     Clone {
         has_data: bool,
     },
