@@ -1,5 +1,6 @@
-//! Runs a host's roles and its gateway in one process, with the same code as the separate daemons.
-//! This module and its children serve both kinds of server: with a cluster file, and in etcd mode.
+//! Runs a host's roles (acceptor, proposer and learner) and its gateway in one process. The roles
+//! use the same code as the separate daemons. Every server uses this module and its children,
+//! whether it has a cluster file or runs in etcd mode.
 
 mod formation;
 mod program;
@@ -100,8 +101,10 @@ impl Composition {
         }
     }
 
-    /// The cluster file, restricted to the cluster to which this server's data belongs. Connections
-    /// that are made with it can't reach another cluster at the same addresses (S13).
+    /// The cluster file, for connecting to the members of this server's own cluster. The server's
+    /// data determines which cluster that is. Connections that are made with this value refuse any
+    /// other cluster at the same addresses (rule S13: a process stays with the cluster of its
+    /// data).
     pub(crate) fn own_cluster(&self) -> &ScopedCluster {
         &self.own_cluster
     }
@@ -117,7 +120,8 @@ impl Composition {
             NodeId::Acceptor(_) => synod_acceptor::daemon::recover(setup, directory),
             NodeId::Learner(_) => Ok(synod_learner::daemon::open(setup, directory, engine)?),
             NodeId::Proposer(id) => {
-                // Each start gets a new random incarnation, so that no ballot is used twice (S5).
+                // Each start gets a new random incarnation, so that no ballot is used twice (rule
+                // S5).
                 let proposer = Proposer::new(Config::new(id, synod_daemon::random_u64(), &setup.cluster));
                 Ok(setup.service(proposer, NothingToPersist))
             }
@@ -142,10 +146,11 @@ impl Composition {
         self.gateway.get().map(|gateway| &**gateway)
     }
 
-    /// Shuts the server down. Drains the gateway while the roles can still answer its requests, and
-    /// then stops the roles. `ended` is the result of the server's run. If it is a fatal error,
-    /// such as a failed write or sync, both steps are skipped so that the process exits immediately
-    /// (S3).
+    /// Shuts the server down. First drains the gateway, while the roles can still answer its
+    /// requests, and then stops the roles.
+    ///
+    /// `ended` is the result of the server's run. If it is a fatal error, both steps are skipped,
+    /// so that the process exits immediately (rule S3: exit after a failed write or sync).
     pub(crate) async fn finish(self, ended: Result<()>) -> Result<()> {
         if ended.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(Failure::Fatal(_)))) {
             return ended;

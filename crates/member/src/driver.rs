@@ -22,7 +22,8 @@ pub use crate::machine::Removed;
 use crate::machine::{Action, End, Event, Machine, Reason, Task};
 use crate::wait::Waiting;
 
-/// How long an initial member may take to answer before a restore logs that it is missing.
+/// How long the other initial members may take to answer when a cluster is being restored. Members
+/// that take longer are logged as missing.
 const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The server whose tasks are run: one with a cluster file, or one in etcd mode.
@@ -65,8 +66,8 @@ pub fn run_from_file(plan: ServerPlan, mut stop: Stop) -> BoxFuture<'static, Res
     })
 }
 
-/// Like [`run_from_file`], with the roles that `finder` finds. If a later DNS lookup finds another
-/// role, the server stops cleanly and starts again within this process.
+/// Like [`run_from_file`], but `finder` determines this host's roles by DNS lookups. If a later
+/// lookup finds another role, the server stops cleanly and starts again within this process.
 ///
 /// # Errors
 /// As for `run_from_file`. Also fails if this host has no role, or if `plan` fails.
@@ -84,7 +85,8 @@ pub fn run_found_roles(
             let roles = server.composition().roles();
             let changed = async {
                 finder.until_changed(&found, roles.probes()).await;
-                // A role that is still loading would keep its directory locked.
+                // Wait until the roles have read their data. A role that is still reading would
+                // keep its directory locked, and the restart needs that lock.
                 roles.loaded().await;
             };
             let mut machine = Machine::new(None);
@@ -123,8 +125,8 @@ pub fn run_like_etcd(
                 Ok(Some(End::Retry)) => member.finish(Ok(())).await?,
                 Ok(Some(End::Reopen)) => {
                     member.abandon().await?;
-                    // The old lock is released first, because the path may still lead to the same
-                    // directory.
+                    // Release the old lock before taking the new one, because the path may still
+                    // lead to the same directory.
                     drop(directory);
                     directory = DataDirectory::lock(&config)?;
                 }
@@ -134,8 +136,8 @@ pub fn run_like_etcd(
     })
 }
 
-/// Runs the state machine until it ends this run of the roles. Returns `None` if `stop` completed
-/// first.
+/// Runs the state machine until it requests that the roles stop, and returns its reason. Returns
+/// `None` if `stop` completed first.
 async fn drive(machine: &mut Machine, server: Server<'_>, stop: &mut Stop) -> Result<Option<End>> {
     let began = Instant::now();
     let mut tasks = FuturesUnordered::new();
@@ -158,7 +160,8 @@ async fn drive(machine: &mut Machine, server: Server<'_>, stop: &mut Stop) -> Re
                 }
                 Action::Cancel => tasks.clear(),
                 Action::End(End::Stop(reason)) => {
-                    // A task may hold the lock of the member record, which is written next.
+                    // Cancel the tasks first. `record` may write the file `member.json`, and a task
+                    // may be holding the lock on that file.
                     tasks.clear();
                     return Err(record(server, *reason).await.into_error(machine.deployment()));
                 }
@@ -186,8 +189,11 @@ async fn record(server: Server<'_>, reason: Reason) -> Reason {
     }
 }
 
-/// Runs a task, and returns its event. If the task is part of a wait in etcd mode and the data
-/// directory has changed meanwhile, returns `Event::DirectoryChanged` instead.
+/// Runs a task, and returns its event.
+///
+/// A member in etcd mode repeats some tasks while it waits, and a volume may be mounted during that
+/// wait. If the data directory has changed when such a task ends, this function returns
+/// `Event::DirectoryChanged` instead of the task's event.
 async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
     let is_round_of_wait = matches!(task, Task::AskSeeds(None) | Task::Survey | Task::Examine);
     let result = run_task(server, task).await;
@@ -276,8 +282,9 @@ async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
         }
         (Task::Settle(limit), Server::Flags(member)) => {
             let registry = &member.roles().registry;
-            // The time limit allows for four replies of a quorum, because a new leader may first
-            // have to be elected and announce the last roster again.
+            // On slow disks, the timeout is extended by the disk delay of four round trips to a
+            // quorum. A new leader may first have to be elected, and announce the last roster
+            // again.
             let settled = registry.within(limit, 4, Box::pin(registry.settled())).await;
             Event::Settled(settled.map(|_| registry.known()))
         }

@@ -1,5 +1,6 @@
-//! The tasks of a server that is configured by a cluster file, as opposed to etcd's flags. Its
-//! operator specifies which roles it runs, and where their data is.
+//! The I/O of a server that is configured by a cluster file, as opposed to etcd's flags: opening
+//! its ports, starting its roles and serving clients. The state machine in `machine` determines
+//! when each of these tasks runs.
 
 mod role_finder;
 mod selection;
@@ -53,15 +54,16 @@ pub struct ServerPlan {
     pub engine: Engine,
     /// The gateway's ports, if the server runs a gateway.
     pub clients: Option<Box<dyn ClientPorts>>,
-    /// Additional names of this host that requests for metrics may use in their `Host` header.
+    /// Additional host names that an HTTP request for metrics may have in its `Host` header.
     pub host_whitelist: Vec<String>,
     /// Whether the server forms the cluster if none exists yet (`--new-cluster`).
     pub is_new_cluster: bool,
 }
 
 impl ServerPlan {
-    /// Creates the `Healer` for the server's acceptor. Returns `None` if `heal_after` isn't set, if
-    /// the server has no acceptor, or if it lacks the client certificate that a replacement needs.
+    /// Creates the `Healer`, which automatically replaces the acceptor's disk if that disk is empty
+    /// or corrupt. Returns `None` in three cases: the setting `heal_after` is off, the server has
+    /// no acceptor, or the server lacks the client certificate that a replacement needs.
     fn healer(&self) -> Option<Healer> {
         self.settings.heal_after?;
         let (id, role) = self.roles.iter().find_map(|role| match role.node {
@@ -100,7 +102,8 @@ impl FileServer {
             ports.push(open_port(address, roles, "the cluster file or --listen").await?);
         }
 
-        // A server is bound to a cluster by its data, and proposers have no data.
+        // A server's data determines which cluster it belongs to. Proposers have no data, so a
+        // server that runs only proposers may connect to any cluster.
         let has_data = roles.iter().any(|role| !matches!(role.node, NodeId::Proposer(_)));
         let scope =
             if has_data { Scope::Own(Affiliation::of_server(cluster, None)) } else { Scope::AnyCluster };
@@ -140,8 +143,8 @@ impl FileServer {
         Founder::of_file(&self.plan.cluster, &self.plan.settings)
     }
 
-    /// Determines the progress of the formation. Waits for this server's roles to load first,
-    /// because its learner may have the only evidence that a cluster exists.
+    /// Determines the progress of the cluster's formation. First waits until this server's roles
+    /// have read their data, because its learner may have the only evidence that a cluster exists.
     pub(crate) async fn survey(&self) -> Founding {
         self.server.roles().loaded().await;
         self.founder().survey().await
@@ -158,11 +161,12 @@ impl FileServer {
         tokio::join!(biased; ready, OptionFuture::from(gateway.map(Gateway::serve)), self.alert_acceptor()).2
     }
 
-    /// Makes the roles ask for the current roster whenever their rosters name different disks.
+    /// Periodically compares the rosters of this server's roles. If they list different disks,
+    /// makes the roles ask their peers for the current roster.
     ///
-    /// An acceptor asks for the roster by itself only while no other role is connected to it. On a
-    /// host that was replaced, the server's own roles may stay connected. The acceptor would then
-    /// never learn that it was removed and must stop (M10).
+    /// This is needed on a host that was replaced, where the acceptor must learn of its removal and
+    /// stop (rule M10). By itself, an acceptor asks for the roster only while no other role is
+    /// connected to it. But this server's own roles may stay connected, so it would never ask.
     async fn alert_acceptor(&self) -> Infallible {
         let roles = self.server.roles();
         loop {
@@ -180,11 +184,11 @@ impl FileServer {
         }
     }
 
-    /// Waits until all roles of this server answer at another server, and returns the address of
-    /// that server's acceptor.
+    /// Waits until another server has taken over all roles of this server, and returns the address
+    /// of the new acceptor.
     ///
-    /// Call this only after this server's acceptor has stopped. The address then can't be another
-    /// spelling of this server's own address.
+    /// Call this only after this server's acceptor has stopped. Otherwise, the acceptor that
+    /// answers could be this server's own, under another spelling of its address.
     pub(crate) async fn until_replaced(&self) -> String {
         loop {
             if let Some(address) = self.replacement_address().await {
@@ -202,10 +206,12 @@ impl FileServer {
         let acceptor = self.plan.roles.iter().find(|role| matches!(role.node, NodeId::Acceptor(_)))?.node;
         let address = addresses.get(&acceptor)?;
 
-        // If only the acceptor was replaced, the other roles still answer from this server. A role
-        // counts as replaced if it has the acceptor's address. It also counts if it is on the
-        // acceptor's host, and the two addresses either both differ from the cluster file or both
-        // match it.
+        // An answer alone doesn't prove that a role was replaced. If only the acceptor was
+        // replaced, the other roles still answer from this server. So the role's address in the
+        // roster must also meet one of these conditions:
+        // - It is the same as the acceptor's address.
+        // - It is on the acceptor's host. In addition, both the role and the acceptor have moved
+        //   from their addresses in the cluster file, or neither has.
         let has_moved =
             |node: NodeId| self.plan.cluster.address(node) != addresses.get(&node).map(String::as_str);
         let is_with_acceptor = |node: NodeId, at: &String| {

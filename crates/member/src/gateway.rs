@@ -14,8 +14,8 @@ use crate::member_list::{Entry, Registry};
 
 /// The configuration of a gateway's client ports, before they are opened.
 pub trait ClientPorts: Send + Sync {
-    /// Reports that the member is starting in the directory `home`, and can't serve yet for the
-    /// reason `why`. An implementation can answer health probes with that reason.
+    /// Called while a member starts in the directory `home`. `why` is the reason why the member
+    /// can't serve yet. An implementation can answer health probes with that reason.
     fn on_starting<'a>(&'a self, _home: &'a Path, _why: &'static str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async { Ok(()) })
     }
@@ -40,7 +40,7 @@ pub trait Gateway: Send + Sync {
     /// Accepts clients until the future is dropped.
     fn serve(&self) -> BoxFuture<'_, Infallible>;
 
-    /// The member ID, name and URLs that the gateway reports to clients.
+    /// The member ID, name and URLs that the gateway reports to clients as its own.
     fn card(&self) -> Entry;
 
     /// The message that shows users where to connect their clients.
@@ -49,7 +49,7 @@ pub trait Gateway: Send + Sync {
     /// Whether the cluster has a leader, as far as the gateway knows.
     fn has_leader(&self) -> bool;
 
-    /// Whether this gateway is reported to etcd's clients as the leader.
+    /// Whether etcd's clients are told that this gateway's member is the leader.
     fn is_leader(&self) -> bool;
 
     /// Closes the ports, and finishes the requests that were already accepted.

@@ -1,9 +1,11 @@
-//! Automatic disk replacement: the tasks with which a server replaces its own acceptor's empty or
-//! corrupt disk, if `heal_after` is set. `machine/healing.rs` determines when they run.
+//! Automatic disk replacement, which the setting `heal_after` enables. This file has the tasks with
+//! which a server replaces its own acceptor's empty or corrupt disk. `machine/healing.rs`
+//! determines when they run.
 //!
-//! The new disk is a new voter, so the ordinary rules of reconfiguration (M1 to M10) make this
-//! safe. Each step is atomic, and the next step follows from the state on disk, so a replacement
-//! resumes after a crash.
+//! A "disk" is one incarnation of an acceptor's directory, and has its own ID. The replacement is
+//! safe because the cluster treats the new disk as a new voter, and swaps it for the lost disk in
+//! an ordinary reconfiguration. Each step is atomic, and the next step follows from the state on
+//! disk, so a replacement resumes after a crash.
 //!
 //! | state of the acceptor | next step |
 //! |---|---|
@@ -36,9 +38,10 @@ const SETTLE_TIME: Duration = Duration::from_millis(200);
 /// The state of a server's own acceptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OwnDisk {
-    /// The acceptor's disk is in the roster, or is being added by other means than this module.
+    /// The acceptor needs no replacement. Its disk is in the roster, or something other than this
+    /// module is adding it.
     Intact,
-    /// The acceptor is loading, is busy, or has stopped.
+    /// The acceptor doesn't answer, because it is reading its journal, is busy, or has stopped.
     Silent,
     Empty,
     /// The acceptor has joined the cluster to replace the lost disk, but isn't in the roster yet.
@@ -53,8 +56,8 @@ pub(crate) struct Finding {
     pub(crate) replaces: Option<DiskId>,
     /// The disk that was last set aside because it was corrupt.
     pub(crate) corrupt: Option<DiskId>,
-    /// Whether the directory was replaced since the previous examination. If the acceptor answered
-    /// neither time, a changed file counts too.
+    /// Whether the directory has changed since the previous examination. A replaced directory
+    /// always counts. A changed file counts only if the acceptor was `Silent` both times.
     pub(crate) has_changed: bool,
 }
 
@@ -98,7 +101,8 @@ impl Healer {
     /// Examines the acceptor and its directory. Removes the marker file if the replacement is
     /// complete.
     pub(crate) async fn examine(&self, server: &Composition) -> Result<Finding> {
-        // An acceptor that is still loading creates and changes files.
+        // Wait until the acceptor has opened its journal. Until then it creates and changes files,
+        // which would look like a change of the directory.
         server.roles().loaded().await;
         let report = server.roles().probes().report_of(self.id.into()).await;
         let (replaces, corrupt, fingerprint) =
@@ -131,7 +135,8 @@ impl Healer {
     fn compare_with_last_examination(&self, disk: OwnDisk, now: Fingerprint) -> bool {
         let mut last_examination = self.last_examination.lock().expect("no holder panics");
         let has_changed = last_examination.as_ref().is_some_and(|(last_disk, last)| {
-            // A running acceptor writes its own files, but never replaces their directory.
+            // A running acceptor writes its own files, so changed files are ignored unless it was
+            // silent both times. It never replaces the directory itself, so that always counts.
             let is_still_silent = disk == OwnDisk::Silent && *last_disk == OwnDisk::Silent;
             last.directory != now.directory || is_still_silent && last.files != now.files
         });
@@ -140,10 +145,11 @@ impl Healer {
         has_changed
     }
 
-    /// Asks the other acceptors for the roster. Returns this acceptor's disk in the roster that a
-    /// quorum of them confirms.
+    /// Asks the other acceptors for the roster, which a quorum of them must confirm. Returns the ID
+    /// of the disk that this roster lists for this server's acceptor.
     pub(crate) async fn confirm(&self, server: &Composition) -> Result<DiskId, Obstacle> {
-        // Wait for the learner to load, because its data may identify the cluster.
+        // Wait until the learner has read its data, which may show which cluster this server
+        // belongs to.
         server.roles().loaded().await;
         let file = server.own_cluster();
         let expected = file.affiliation_or_new().id();
@@ -180,8 +186,8 @@ impl Healer {
         };
         if let Err(error) = confirmation.replace(on_progress).await {
             warn!(%error, "{} hasn't replaced its disk yet, and tries again by itself", self.id);
-            // The leader makes one change at a time, so this pause lets an operator's change
-            // proceed.
+            // The leader makes only one membership change at a time. Pause before the next attempt,
+            // so that the retries don't block a change that an operator has requested.
             sleep(JOIN_RETRY).await;
         } else {
             // The acceptor may learn of the new roster a moment later.

@@ -22,7 +22,7 @@
 //! |---|---|
 //! | voter | A member whose roles are in the roster. A *sole voter* is a cluster's only voter. |
 //! | announced | In the member list, but not yet in the roster. |
-//! | home | The directory with a member's data in etcd mode, normally `member` in the data directory. |
+//! | home | The directory with a member's data in etcd mode, normally `DATA_DIR/member`. |
 //! | member record | The file `member.json` in the home, which includes the member list. |
 //! | seed | Another member in `--initial-cluster`, which is asked for the running cluster. |
 //! | load | Filling a new cluster from a snapshot, or from old data with `--force-new-cluster`. |

@@ -11,8 +11,12 @@
 //! The state machine in `machine` chooses among these cases. This file has the tasks that the state
 //! machine requests.
 //!
-//! In these modules, a *home* is the directory with a member's data, normally `member` in the data
-//! directory. The *member record* is the file `member.json` in the home.
+//! These modules use the following terms:
+//!
+//! - A *home* is the directory with a member's data, normally `member` in the data directory.
+//! - The *member record* is the file `member.json` in the home.
+//! - A *seed* is another member in `--initial-cluster`, which is asked about the running cluster.
+//! - A *load* fills a new cluster from a snapshot, or from old data with `--force-new-cluster`.
 
 pub mod certificates;
 pub mod check;
@@ -71,17 +75,17 @@ use roles::MemberRoles;
 pub(crate) enum Origin {
     /// The member is an initial member in `--initial-cluster`, and creates a new home.
     Flags,
-    /// The member joins the cluster at `seed`, and creates a new home. That cluster has announced
-    /// the member, or lists it as a voter, under this `number`.
+    /// The member joins a running cluster, and creates a new home. `seed` is the address that
+    /// reported the cluster. The member list in `known` already has this member, under `number`.
     Announced { seed: String, number: u16, known: Known },
     /// The member resumes with its existing home.
     Home(Box<Home>),
-    /// The member loads a new cluster from this source. The home is present if an interrupted load
+    /// The member fills a new cluster from this source. The home is present if an interrupted load
     /// is being resumed.
     Load(Source, Option<Box<Home>>),
 }
 
-/// The description of a server that has started its first roles.
+/// The facts that the state machine needs about a server that has started its first roles.
 #[derive(Debug, Default)]
 pub(crate) struct Started {
     /// The member's home directory. `None` for a server with a cluster file.
@@ -90,14 +94,15 @@ pub(crate) struct Started {
     pub(crate) needs_formation: bool,
     /// Whether the cluster must be loaded, from a snapshot or from the member's own old state.
     pub(crate) is_load: bool,
-    /// The time within which a running peer would connect to this server. `None` if no peer could
-    /// connect to it.
+    /// How long to listen for connections from an existing cluster. Every running peer would
+    /// connect within this time. `None` if peers can't connect to this server's URLs.
     pub(crate) listening_time: Option<Duration>,
-    /// The setting `heal_after`, or `None` if this server can't replace its acceptor's disk.
+    /// How long to wait before automatically replacing the acceptor's lost disk. `None` if the
+    /// setting `heal_after` is off, or if this server can't replace that disk.
     pub(crate) heal_after: Option<Duration>,
 }
 
-/// The tasks of a member in etcd mode, for one run of its roles.
+/// The tasks of a member in etcd mode. A new `Member` is created whenever the roles start again.
 pub(crate) struct Member<'a> {
     config: &'a MemberConfig,
     ports: &'a dyn ClientPorts,
@@ -123,7 +128,8 @@ impl<'a> Member<'a> {
         self.roles.get().expect("the machine starts the roles first")
     }
 
-    /// Carries out `chore`, if any, and then reads the data directory.
+    /// Makes the change `chore` to the data directory, if one is given, and then reads the
+    /// directory.
     pub(crate) fn observe(&self, chore: Option<Chore>) -> Result<Found> {
         let directory = self.directory;
         match chore {
@@ -140,8 +146,11 @@ impl<'a> Member<'a> {
         Ok(directory.observe(self.config))
     }
 
-    /// Whether the data directory has changed since the member chose how to start. Before the roles
-    /// run, only a member that found an empty directory calls this, so any content is a change.
+    /// Whether the data directory has changed since the member chose how to start, for example
+    /// because a volume was mounted.
+    ///
+    /// If the roles haven't started yet, any content counts as a change. At that stage, only a
+    /// member that found the directory empty calls this function.
     pub(crate) async fn has_directory_changed(&self) -> bool {
         if self.directory.is_replaced() {
             return true;
@@ -156,8 +165,8 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Registers `path` as this run's new home. From this point on, health probes report `why` as
-    /// the reason that the member isn't ready.
+    /// Remembers `path` as the new home that this start creates. From this point on, health probes
+    /// report `why` as the reason that the member isn't ready.
     async fn begin_home(&self, path: PathBuf, why: &'static str) -> Result<&Path> {
         let path = self.new_home.get_or_init(|| path);
         self.ports.on_starting(path, why).await?;
@@ -254,9 +263,11 @@ impl<'a> Member<'a> {
         }))
     }
 
-    /// This member's part in a formation. Each initial member prepares only its own acceptor, so
-    /// all must agree on the members, the token and the snapshot. A directory from release 0.1.1 is
-    /// instead formed like that of a server with a cluster file.
+    /// Creates the `Founder`, which carries out this member's part in forming a new cluster.
+    ///
+    /// Each initial member prepares only its own acceptor. The cluster therefore forms only if all
+    /// of them agree on the members, the token and the snapshot. The exception is a directory from
+    /// release 0.1.1, whose member prepares all acceptors, as a server with a cluster file does.
     pub(crate) fn founder(&self) -> Founder<'_> {
         let MemberRoles { cluster, settings, home: Home { record, is_legacy, .. }, .. } = self.roles();
         let mut founder = Founder { list: Some(&record.known.list), ..Founder::of_file(cluster, settings) };
@@ -276,8 +287,8 @@ impl<'a> Member<'a> {
         founder
     }
 
-    /// Determines the progress of the formation. A completed formation is recorded on disk, unless
-    /// a load must follow it.
+    /// Determines the progress of the formation. If the formation is complete, records that in the
+    /// home. A cluster that must still be loaded is recorded later, by `finish_load`.
     pub(crate) async fn survey(&self) -> Result<Founding> {
         let roles = self.roles();
         let founding = if roles.home.is_legacy {
@@ -308,7 +319,8 @@ impl<'a> Member<'a> {
         serving::serve(self.config, self.ports, self.roles()).await
     }
 
-    /// Runs the background work for the peer port, for moved members and for the member record.
+    /// Runs the member's background work. It tracks members that don't run at their listed URLs,
+    /// controls access to the peer port, and checks the member record for corruption.
     pub(crate) async fn tend_peers(&self) -> Infallible {
         let roles = self.roles();
         tokio::select! {
@@ -323,8 +335,8 @@ impl<'a> Member<'a> {
 
     /// Saves `stage` in the member record, for the next start.
     pub(crate) async fn record_stage(&self, stage: Stage) {
-        // A removed member's directory may have been wiped already, and must not be recreated. A
-        // volume that was mounted meanwhile must keep its own record.
+        // Don't write if the directory has changed. If a removed member's directory was wiped, the
+        // write would recreate it. If a volume was mounted, the write would replace its record.
         if let Some(roles) = self.roles.get()
             && !self.has_directory_changed().await
             && let Err(error) = roles.update(|record| record.stage = stage).await
@@ -333,8 +345,8 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Stops the roles. Removes a new home in which no role has run, so that a refused start leaves
-    /// no files behind.
+    /// Stops the roles. If this start created a home and no role has run in it, also removes that
+    /// home, so that a refused start leaves no files behind.
     pub(crate) async fn finish(self, mut ended: Result<()>) -> Result<()> {
         if let Some(roles) = self.roles.into_inner() {
             if ended.is_ok() {

@@ -1,29 +1,34 @@
 //! The life cycle of a server as a state machine without I/O, both for a server with a cluster file
 //! and for a member in etcd mode. `driver` runs its actions.
 //!
+//! A *home* is the directory with a member's data in etcd mode. A *sole voter* is a cluster's only
+//! voting member. In this file, *healing* means that a server replaces its acceptor's lost disk
+//! automatically. The setting `heal_after` enables that, and is the time for which the server first
+//! waits for a missing volume to be mounted.
+//!
 //! | state | activity | next state |
 //! |---|---|---|
 //! | `Observing` | Reads the data directory. | `Joining`, `Checking` or `Starting` |
 //! | `Joining` | Looks for itself in a running cluster's member list, and starts. | `Serving` |
 //! | `Checking` | Asks the cluster whether the directory is another member's. | `Starting` |
 //! | `Starting` | Opens the ports, and starts the roles. | `Forming`, `Listening` or `Serving` |
-//! | `Forming` | Forms a cluster with the other initial members. | `Loading`, `Serving` or `Lingering` |
+//! | `Forming` | Forms a cluster with its initial members. | `Loading`, `Serving` or `Lingering` |
 //! | `Lingering` | Stays up briefly, so that all initial members see that they disagree. | exit |
 //! | `Loading` | Loads a snapshot or recovered state into the new cluster. | `Observing` |
-//! | `Listening` | As a sole voter, listens for members that its directory doesn't list. | `Serving` |
+//! | `Listening` | As a sole voter, listens for members that its home doesn't list. | `Serving` |
 //! | `Healing` | Replaces the acceptor's disk if it is empty or corrupt. | `Serving` |
 //! | `Serving` | Serves clients, and follows the member list. | `Explaining`, if it can't vote |
-//! | `Explaining` | Checks for a quorum, to choose the advice in its error. | exit, or `Observing` |
+//! | `Explaining` | Checks for a quorum, to choose its error's advice. | exit, or `Observing` |
 //!
 //! The server can also stop in any state, for a [`Reason`]. A server with a cluster file begins in
 //! `Starting`, because its operator has specified which roles it runs.
 //!
-//! With `heal_after`, a voter passes through `Healing` before `Serving`. A member that has lost its
-//! whole directory first waits in `Joining` or `Forming`, where it would otherwise exit. It then
-//! creates a new *home*, the directory with its data, under its old identity.
+//! With `heal_after`, a voter passes through `Healing` before `Serving`. If a member has lost its
+//! whole home, it would normally exit in `Joining` or `Forming`. With `heal_after`, it waits in
+//! that state instead, and then creates a new home under its old identity.
 //!
-//! A volume may be mounted while a server waits in `Joining`, `Forming` or `Healing`. Each round of
-//! the wait therefore checks the directory, and the server starts again if it has changed.
+//! A volume may be mounted while a server waits in `Joining`, `Forming` or `Healing`. The server
+//! therefore checks its directory at each retry, and starts again if the directory has changed.
 //!
 //! The driver runs all [`Action`]s concurrently, and each yields at most one [`Event`]. An event
 //! that the current state doesn't expect comes from an action of an earlier state, and is dropped.
@@ -56,10 +61,11 @@ pub use reason::Removed;
 use reason::{Loss, Others};
 use rejoin::Rejoin;
 
-/// How long a sole voter waits for its own acceptor before it serves. The acceptor's roster is
-/// needed for the comparison with the rosters of peers that connect.
+/// How long a sole voter waits for its own acceptor before it serves. It needs the acceptor's
+/// roster to detect whether a peer that connects has a much newer one.
 const ACCEPTOR_WAIT: Duration = Duration::from_secs(5);
-/// How long a member keeps answering the other initial members before it exits over a disagreement.
+/// How long a member stays up after it has found that the initial members disagree about the new
+/// cluster. This gives the other members time to find the disagreement too.
 const LINGER_TIME: Duration = Duration::from_secs(2);
 
 /// An input of the state machine, usually the result of a task.
@@ -71,14 +77,14 @@ pub(crate) enum Event {
     Found(Found),
     /// The data directory was mounted, replaced or restored since the server read it.
     DirectoryChanged,
-    /// The member at this address from `--initial-cluster` has reported its cluster.
+    /// A member from `--initial-cluster` has reported its cluster. The string is its address.
     Seed(String, Report),
     /// A task can't make further progress yet, for this reason.
     Blocked(Wait),
     /// The first roles have started.
     Started(Started),
     Surveyed(Founding),
-    /// A running cluster regards this empty server as one of its members.
+    /// A running cluster has connected to this empty server, and regards it as one of its members.
     Claimed(Box<Claim>),
     Loaded,
     /// The newest known member list, and the state of this member's acceptor if it answered.
@@ -87,13 +93,14 @@ pub(crate) enum Event {
     Settled(Option<Known>),
     /// This server's cluster has turned out to be an accidental second cluster.
     Twin(Box<Twin>),
-    /// A peer has a roster that proves this sole voter's directory to be outdated.
+    /// A peer has connected with a much newer roster, which proves that this sole voter's directory
+    /// is outdated.
     Forgotten,
     /// The server at this address has taken over all of this server's roles.
     Replaced(String),
     RoleStopped(RoleStop),
     Examined(Finding),
-    /// This acceptor's disk in the roster that a quorum of the other acceptors confirms.
+    /// The other acceptors have reported which disk the roster lists for this server's acceptor.
     Confirmed(Result<DiskId, Obstacle>),
     /// The stopped acceptor's directory was renamed, and an empty acceptor is starting.
     SetAside,
@@ -127,7 +134,7 @@ pub(crate) enum Task {
     CallRoll,
     /// Determines the progress of the formation.
     Survey,
-    /// Records that the cluster was formed without this member's directory.
+    /// Saves in the home that the other members run a cluster without this member's disk.
     NoteLeftOut,
     /// Takes the next step of the formation.
     Form,
@@ -135,7 +142,8 @@ pub(crate) enum Task {
     Serve,
     /// Starts the member's proposer, unless it is running already.
     Propose,
-    /// Reads the member list once its roster number differs from this one, or after a timeout.
+    /// Reads the member list. First waits until the roster's number differs from the given one, or
+    /// until a timeout expires.
     Look(Option<u64>),
     /// Waits for a quorum to confirm the member list. Slow disks extend the given timeout.
     Settle(Duration),
@@ -157,7 +165,8 @@ pub(crate) enum Task {
     /// Renames the directory of the stopped acceptor, and starts an empty acceptor that will
     /// replace the given disk.
     SetAside(Label, DiskId),
-    /// Asks the leader to replace the confirmed disk.
+    /// Asks the leader to replace the disk that `Confirm` has returned with the acceptor's new
+    /// disk.
     Replace,
 }
 
@@ -166,7 +175,7 @@ pub(crate) enum Task {
 pub(crate) enum End {
     /// The new home has been loaded completely, and the server starts again.
     Loaded,
-    /// The server starts again, to force a new cluster or to rejoin its cluster.
+    /// The server starts again, either to apply `--force-new-cluster` or to rejoin its cluster.
     Retry,
     /// The data directory has changed, and the server starts again with the new contents.
     Reopen,
@@ -177,8 +186,8 @@ pub(crate) enum End {
 #[derive(Debug)]
 enum State {
     Observing,
-    /// Holds the time at which the member first found itself listed as a voter, in a report that no
-    /// quorum had confirmed.
+    /// The member has no data, but may find itself listed as a voter. It then waits for a quorum to
+    /// confirm that list. The field is the time at which this wait began.
     Joining(Option<Duration>),
     Checking(Box<Home>),
     Starting,
@@ -192,8 +201,9 @@ enum State {
     Ended,
 }
 
-/// The state of a formation. It tracks *claims*: connections from a running cluster that lists this
-/// server, and of which the server would otherwise form an empty duplicate (S13).
+/// The data of the state `Forming`, which tracks *claims*. A claim is a connection from a running
+/// cluster that lists this server as a member. A claimed server must not form a cluster, because
+/// that would create an empty duplicate of the running one.
 #[derive(Debug, Default)]
 struct Forming {
     /// Until this time, the server only listens for claims, and doesn't begin a formation.
@@ -211,7 +221,8 @@ pub(crate) struct Machine {
     state: State,
     /// The kind of start that etcd's flags request. `None` for a server with a cluster file.
     intent: Option<Intent>,
-    /// The running roles. Their `home` has the newest member list that includes this member.
+    /// The facts about the running roles. `roles.home` is kept up to date with the newest member
+    /// list that includes this member.
     roles: Started,
     /// The report that the acceptor has stopped, kept until the machine has determined what to do.
     acceptor_stop: Option<RoleStop>,
@@ -259,7 +270,8 @@ impl Machine {
             (Joining(_), Event::Seed(seed, report)) => self.on_seed_of_joiner(now, seed, report),
             (Joining(_), Event::Timer) => tasks([Task::AskSeeds(None)]),
             (Checking(_), Event::Seed(_, report)) => self.check_owner(Some(report)),
-            // As in etcd, a member with data needs no usable `--initial-cluster`.
+            // The cluster can't be asked, so skip the check. As in etcd, a member that has data
+            // must be able to start without a usable `--initial-cluster`.
             (Checking(_), Event::Blocked(_)) => self.check_owner(None),
             (Joining(_) | Starting, Event::Started(roles)) => self.on_started(now, roles),
 
@@ -348,9 +360,11 @@ impl Machine {
     }
 
     /// Handles the report that a member without data has received from `seed`, a member in
-    /// `--initial-cluster`. The member may join only if it was added to the list and has never
-    /// voted, because a disk that has lost votes must not count (S12). The exception is a voter
-    /// that may replace its disk because `heal_after` is set.
+    /// `--initial-cluster`.
+    ///
+    /// The member may join only if the list has it as a member that doesn't vote yet. If the list
+    /// has it as a voter, its earlier votes are lost, and it must not count towards a quorum (rule
+    /// S12). It then exits, unless `heal_after` lets it replace its disk.
     fn on_seed_of_joiner(&mut self, now: Duration, seed: String, report: Report) -> Vec<Action> {
         let wanted = self.intent().entry();
         let listed = report.known.list.at(&wanted.peer_urls).max_by_key(|member| member.is_admitted).cloned();
@@ -370,7 +384,7 @@ impl Machine {
             {
                 self.stop_without_vote(Loss::Empty, own, &report, Others::of(&report))
             }
-            // A minority may be a stale part of the cluster, so it proves nothing.
+            // Without a quorum, the list may come from members that missed later changes, so wait.
             _ if !report.has_quorum => vec![Action::Wait(Wait::SeedsWithoutQuorum)],
             Some(own) => tasks([Task::Start(Some(Origin::Announced {
                 seed,
@@ -381,8 +395,9 @@ impl Machine {
         }
     }
 
-    /// Returns the reason why a voter without data can't replace its disk yet, or `None` once a
-    /// quorum has confirmed the report and `heal_after` has passed.
+    /// Makes a voter without data wait, in case its volume is still to be mounted. Returns `None`
+    /// when it may replace its disk: a quorum has confirmed the report, and `heal_after` has
+    /// passed. Until then, returns the reason to wait.
     fn wait_for_volume(&mut self, now: Duration, report: &Report) -> Option<Wait> {
         let intent = self.intent.as_mut().expect("only a member in etcd mode rejoins");
         let delay = if intent.has_waited { Duration::ZERO } else { intent.heal_after.unwrap_or_default() };
@@ -413,8 +428,9 @@ impl Machine {
         self.end(End::Reopen)
     }
 
-    /// Handles a directory that was created for a different peer URL than the one in the flags. The
-    /// member is assumed to have moved, unless a quorum lists another member at the flags' URL.
+    /// Handles a home that was created for a different peer URL than the one in the flags. Either
+    /// the member has moved, or it was given another member's home. It exits if a quorum lists
+    /// another member at the flags' URL, and otherwise assumes that it has moved.
     fn check_owner(&mut self, report: Option<Report>) -> Vec<Action> {
         let State::Checking(home) = std::mem::replace(&mut self.state, State::Starting) else {
             unreachable!("the caller has matched it")
@@ -436,14 +452,16 @@ impl Machine {
         let is_sole_voter = home.as_ref().is_some_and(|home| home.record.is_sole_voter());
 
         let mut actions = match home {
-            // With a cluster file, the roles and the gateway wait for a cluster by themselves.
+            // A server with a cluster file serves at once. Its roles and its gateway wait by
+            // themselves until a cluster exists.
             None => tasks([Task::Serve, Task::AwaitTwin]),
             Some(_) if is_load => tasks([Task::TendPeers, Task::CallRoll]),
             Some(_) => tasks([Task::TendPeers, Task::AwaitForgotten, Task::AwaitTwin]),
         };
 
         if needs_formation {
-            // A restore or forced start is meant to replace any cluster that still connects.
+            // A restore or `--force-new-cluster` is meant to replace the existing cluster, so it
+            // doesn't listen for claims from that cluster.
             let listening_time = if is_load { None } else { listening_time };
             let listens_until = now + listening_time.unwrap_or_default();
             actions.extend(listening_time.map(|_| Action::Do(Task::AwaitClaim)));
@@ -451,23 +469,25 @@ impl Machine {
                 self.enter(State::Forming(Forming { listens_until, ..Forming::default() }), Task::Survey),
             );
         } else if is_sole_voter && let Some(time) = listening_time {
-            // The directory may be a copy from before the cluster grew. This member would then be a
-            // quorum by itself, so no other process could detect its lost votes (S12). But the
-            // other members keep connecting to it, so it listens for them first.
+            // The home may be an old copy, from before the cluster grew. This member would then act
+            // as a quorum by itself, and no other process could detect that it has lost votes. But
+            // the newer members would keep connecting to it, so listen for them before serving.
             actions.extend(self.enter(State::Listening, Task::Sleep(time)));
         } else {
             actions.extend(self.heal_or_serve());
         }
 
-        // This task is last, so that the other tasks have started their roles before it runs. A
-        // role that has stopped already would otherwise be reported as the last running role.
+        // Add this task last, so that the other tasks start their roles before it runs. Otherwise,
+        // a role that has already stopped would be reported as the last running role, which would
+        // stop the whole server.
         actions.push(Action::Do(Task::AwaitRoleStop));
         actions
     }
 
     fn on_surveyed(&mut self, now: Duration, founding: Founding) -> Vec<Action> {
         match founding {
-            // The acceptor has stopped with existing data, so it can't take part in a formation.
+            // The acceptor has stopped because of its existing data. It isn't empty, so it can't
+            // take part in a formation, and its disk may need to be replaced instead.
             _ if self.acceptor_stop.is_some() && self.roles.heal_after.is_some() => self.heal_or_serve(),
             Founding::Untouched if self.rejoin.forbids_formation() && !self.roles.is_load => {
                 self.refuse_formation()
@@ -506,12 +526,13 @@ impl Machine {
         }
     }
 
-    /// Waits instead of forming a cluster, because members outside `--initial-cluster` may already
-    /// run one.
+    /// Waits instead of forming a cluster. The initial members are empty, but this member has
+    /// learned that its cluster has further members, which may still be running.
     fn refuse_formation(&mut self) -> Vec<Action> {
         let State::Forming(forming) = &mut self.state else { unreachable!("the caller has matched it") };
 
-        // A sole initial member knows no other member to ask, so waiting can't help.
+        // If `--initial-cluster` lists only this member, there is no other member to ask about that
+        // cluster. Waiting can't help then, so exit.
         let is_sole_voter = self.roles.home.as_ref().is_some_and(|home| home.record.is_sole_voter());
         match forming.claim.take() {
             Some(claim) if is_sole_voter => {
@@ -531,9 +552,13 @@ impl Machine {
             return tasks([if left.is_zero() { Task::Form } else { Task::Sleep(left) }]);
         };
 
-        // In etcd mode, a claimed member exits. If there are other initial members, it first gives
-        // them time to report the running cluster, without a time limit if `heal_after` is set. A
-        // server with a cluster file keeps waiting, because its acceptor must run to be replaced.
+        // The server was claimed, so it doesn't form a cluster. What it does instead depends on its
+        // configuration:
+        // - A server with a cluster file keeps waiting, because its acceptor must run to be
+        //   replaced.
+        // - In etcd mode, a member exits at once if it is the only initial member.
+        // - Otherwise, it waits for the other initial members to report the running cluster. It
+        //   exits after `QUORUM_WAIT`, unless `heal_after` is set.
         let may_heal = self.intent.as_ref().is_some_and(|intent| intent.heal_after.is_some());
         let has_waited = !may_heal && now > *forming.claimed_since.get_or_insert(now) + QUORUM_WAIT;
         if self.roles.home.as_ref().is_some_and(|home| has_waited || home.record.is_sole_voter()) {
@@ -582,8 +607,8 @@ impl Machine {
     /// Handles a new reading of the member list. `disk` is the state of this member's acceptor.
     fn on_listed(&mut self, known: Known, disk: Option<Formation>) -> Vec<Action> {
         let record = &mut self.roles.home.as_mut().expect("only a member has a list").record;
-        // This member was removed, but its acceptor may be needed until a quorum of the remaining
-        // members has recorded the removal (M10).
+        // This member was removed, but must not exit yet. Its acceptor may be needed until a quorum
+        // of the remaining members has recorded the removal (rule M10), so wait for that.
         if known.list.by_number(record.number).is_none() {
             return tasks([Task::Settle(Duration::MAX)]);
         }
@@ -594,15 +619,16 @@ impl Machine {
             return tasks([look]);
         }
 
-        // The acceptor has stopped because its disk isn't in the roster. Either the member is being
-        // removed, or it has replaced this disk with a newer one. The confirmed list shows which is
-        // the case.
+        // The acceptor has stopped because its disk isn't in the roster. Either this member is
+        // being removed, or the roster has a newer disk for it. Wait for a list that a quorum has
+        // confirmed, which shows which is the case.
         if self.acceptor_stop.is_some() && record.known.is_replicated {
             return tasks([Task::Settle(Duration::MAX)]);
         }
 
-        // A voter can't use an acceptor that is empty or belongs to another cluster. Without a
-        // replicated list, however, an empty acceptor must keep running so that it can be replaced.
+        // A voter must exit if its acceptor is empty, or belongs to another cluster. The exception
+        // is an older cluster that doesn't replicate its member list. There, an empty acceptor must
+        // keep running, so that an operator can replace its disk.
         match disk.map(|disk| disk.cluster()) {
             Some(cluster) if record.known.is_replicated && cluster != record.known.cluster => {
                 self.explain(cluster.map_or(Loss::Empty, Loss::OtherCluster))
@@ -622,7 +648,8 @@ impl Machine {
                 return tasks([Task::AwaitRoleStop]);
             }
 
-            // Any other cause, such as a rollback or a foreign directory, needs an operator.
+            // Any other cause, such as a rolled-back disk or another cluster's directory, needs an
+            // operator.
             warn_of_no_healing("its acceptor has stopped, but is neither empty nor corrupt");
             self.state = State::Serving;
         }
@@ -633,26 +660,30 @@ impl Machine {
 
         let RoleStop { halt, is_last, .. } = stop;
         let is_displaced = halt.cause == HaltCause::Displaced;
-        // A failed write or sync ends the whole process (S3). So does the replacement of this
-        // cluster by another one (S13), once the acceptor or the last role has noticed it.
+        // Two kinds of cause stop the whole server:
+        // - a cause outside the role's own data, such as a failed write or sync (rule S3);
+        // - another cluster has replaced ("displaced") this one, and the role that has noticed is
+        //   the acceptor or the last running role.
         if !halt.cause.is_of_data() || is_displaced && (is_acceptor || is_last) {
             return self.stop(Reason::Role(halt));
         }
 
-        // Another role has found the cluster that replaces this one. An acceptor opens no
-        // connections unless asked to, so it would never find that cluster by itself.
+        // A proposer or learner has found the cluster that replaces this one. Make the acceptor ask
+        // its peers, so that it stops too. It opens no connections by itself, so it would otherwise
+        // never find that cluster.
         if is_displaced {
             return tasks([Task::LookAround, Task::AwaitRoleStop]);
         }
 
-        // When a host is replaced, its proposer and learner keep their IDs on the new host. No
-        // roster makes the old ones stop, so the server watches for its replacement.
+        // The acceptor was removed, perhaps because another host replaces this one. The new host's
+        // proposer and learner would keep the old IDs, so no roster would tell the old ones to
+        // stop. The server therefore watches for its replacement, and then stops by itself.
         if self.intent.is_none() && is_acceptor && halt.cause == HaltCause::Removed && !is_last {
             return tasks([Task::AwaitReplacement, Task::AwaitRoleStop]);
         }
 
-        // As in etcd, a member that can't vote exits, because some cluster managers regard any
-        // member that answers a get as healthy.
+        // As in etcd, a member that can't vote exits. If it stayed up, its gateway would still
+        // answer reads, and some cluster managers would conclude that the member is healthy.
         let is_vital = self.intent.is_some() && is_acceptor && halt.cause != HaltCause::Removed;
         if !is_vital && !is_last {
             tasks([Task::AwaitRoleStop])
@@ -663,8 +694,9 @@ impl Machine {
         }
     }
 
-    /// Prepares to exit because this member can't vote. The advice in the error depends on whether
-    /// the other members have a quorum: if not, this directory may be the best remaining copy.
+    /// Prepares to exit because this member can't vote. First checks whether the other members have
+    /// a quorum, because the advice in the error depends on that. If they have none, this directory
+    /// may be the best remaining copy, and the operator must keep it.
     fn explain(&mut self, loss: Loss) -> Vec<Action> {
         self.state = State::Explaining(loss);
         vec![Action::Cancel, Action::Do(Task::Settle(ACCEPTOR_TIMEOUT))]
@@ -674,7 +706,8 @@ impl Machine {
     fn on_settled(&mut self, settled: Option<Known>) -> Vec<Action> {
         let home = self.roles.home.as_ref().expect("only a member has a list");
         let others = match settled {
-            // A removed member's roles may stop before the member has seen the new list.
+            // Check for a removal first. A removed member's roles may stop before the member has
+            // seen the new list, and that must not be reported as a lost vote.
             Some(known) if known.list.by_number(home.record.number).is_none() => {
                 return self.stop(Reason::Removed);
             }
@@ -691,7 +724,7 @@ impl Machine {
         };
 
         // In a single-member cluster, `--force-new-cluster` has an effect only if the acceptor
-        // can't vote. That is known only after the roles have started, so the server starts again.
+        // can't vote. That has only now become known, so start again, and apply the flag this time.
         if let Some(intent) = self.intent.as_mut().filter(|intent| intent.forces_without_vote(home)) {
             intent.has_lost_vote = true;
             return self.end(End::Retry);

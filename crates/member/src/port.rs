@@ -6,10 +6,11 @@ use std::net::Ipv6Addr;
 use synod_link::{Listener, host};
 use tokio::net::TcpSocket;
 
-/// Connections that the kernel queues until they are accepted.
+/// The maximum number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 1_024;
 
-/// Listens at `HOST:PORT`, or with `:PORT` on every interface.
+/// Listens at `address`. The form `HOST:PORT` selects one host address, and `:PORT` selects all
+/// interfaces.
 pub async fn bind_tcp(address: &str) -> io::Result<Listener> {
     let Some(port) = address.strip_prefix(':').and_then(|port| port.parse().ok()) else {
         return Listener::bind(address).await;

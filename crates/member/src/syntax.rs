@@ -7,8 +7,9 @@ pub(crate) use synod_console::host_check::host;
 use synod_operator::text::excerpt;
 pub use synod_protocol::cluster::parse_duration as duration;
 
-/// Parses a duration in Go's syntax, or nanoseconds as in etcd's config file. As in etcd, 0 means
-/// ten minutes, and the minimum is 0.1 s.
+/// Parses an interval. It is either a duration in Go's syntax, such as `5s`, or a number of
+/// nanoseconds, as in etcd's config file. As in etcd, 0 means ten minutes, and the minimum is 0.1
+/// s.
 ///
 /// # Errors
 /// If the text is in neither form.

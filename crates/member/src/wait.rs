@@ -9,15 +9,15 @@ use synod_protocol::advice::{Deployment, ROUTINE_WAIT, Remedy};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-/// How long an acceptor may take to reply. This also applies to a handshake at a peer port, which
-/// the acceptor answers. The acceptor first finishes its current sync, which takes up to 2 s on a
-/// slow disk.
+/// How long an acceptor may take to reply. It first finishes its current sync, which takes up to 2
+/// s on a slow disk. The same timeout applies to a handshake at a peer port, because the acceptor
+/// answers those.
 pub(crate) const ACCEPTOR_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// How long a voter without data waits for a quorum to answer before it exits. The quorum may have
-/// a newer member list, in which the voter was replaced.
+/// How long a voting member that has lost its data waits for a quorum to answer, before it exits.
+/// It waits because the quorum may have a newer member list, in which this member was replaced.
 pub(crate) const QUORUM_WAIT: Duration = Duration::from_secs(10);
-/// The interval between the checks of a member that waits to replace its disk. Each check connects
-/// to all members.
+/// The retry interval while a member waits to replace its lost disk. It is long, because each retry
+/// connects to all members.
 const HEAL_POLL: Duration = Duration::from_secs(2);
 /// How long a wait lasts before it is logged.
 const QUIET_TIME: Duration = Duration::from_secs(2);
@@ -78,14 +78,16 @@ pub(crate) enum Wait {
 }
 
 impl Wait {
-    /// Whether the service manager should extend its startup timeout during this wait. A restart
-    /// would reset the `heal_after` timer, and erase what the member has learned about its cluster.
+    /// Whether the service manager should extend its startup timeout during this wait, so that it
+    /// doesn't restart the member. A restart would begin the `heal_after` delay again, and erase
+    /// what the member has learned about its cluster.
     pub(crate) fn extends_startup(&self) -> bool {
         matches!(self, Wait::OwnAcceptor | Wait::HealDelay(_) | Wait::OtherMembers | Wait::NoQuorumToHeal(_))
     }
 }
 
-/// Paces the retries and log messages of a wait, for example for servers that start much later.
+/// Paces the retries and the log messages of a wait that may be long, such as the wait for other
+/// servers to start.
 pub(crate) struct Waiting {
     began: Instant,
     log_at: Instant,

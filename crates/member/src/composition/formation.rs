@@ -1,8 +1,10 @@
 //! Automatic bootstrap: one server's part in forming a new cluster, with the same steps as
-//! `synod admin form`.
+//! `synod admin form`. Each empty acceptor is first *prepared*: it records the formation, but
+//! doesn't vote yet. When all are prepared, they are *opened*, and the cluster exists.
 //!
-//! The server first checks that no cluster exists yet. If a cluster exists, an empty acceptor may
-//! have lost its votes, and must not be counted (S12).
+//! The server forms a cluster only after checking that none exists. If one does exist, an empty
+//! acceptor may be a member that has lost its votes. Such an acceptor must not count towards a
+//! quorum (rule S12).
 
 use std::time::Duration;
 
@@ -36,10 +38,10 @@ pub(crate) enum Founding {
     Without(Report),
 }
 
-/// A server in its role as an initial member of a new cluster.
+/// Carries out a formation on behalf of one initial member of the new cluster.
 pub(crate) struct Founder<'a> {
-    /// The addresses of the initial members. Any cluster may answer at them, because this server
-    /// belongs to none yet and must notice an existing one.
+    /// The addresses of the initial members. Connections to them accept any cluster, because this
+    /// server belongs to no cluster yet, and must notice if one exists.
     pub(crate) cluster: ScopedCluster,
     pub(crate) settings: &'a Settings,
     pub(crate) formation: UnattendedFormation,
@@ -47,11 +49,11 @@ pub(crate) struct Founder<'a> {
     pub(crate) list: Option<&'a MemberList>,
 }
 
-/// Whether the cluster `own` was formed automatically, by [`Founder::of_file`].
+/// Whether the servers formed the cluster `own` automatically, by [`Founder::of_file`].
 ///
-/// The ID of such a cluster is derived from its name and its first roster, so it can be recomputed.
-/// The first roster is either still the current one, or is rebuilt from the cluster `file`, which
-/// may still list the initial members.
+/// The ID of such a cluster is derived from its name and its first roster, so this function
+/// recomputes the ID and compares it. It tries two candidates for the first roster: the current
+/// roster, and a roster built from the cluster `file`, which may still list the initial members.
 pub(crate) fn is_unattended(file: &Cluster, own: &Profile) -> bool {
     let mut disks = own.rosters.now.disks.clone();
     disks.retain(|id, _| file.acceptors.contains_key(id));
@@ -71,8 +73,8 @@ impl<'a> Founder<'a> {
     pub(crate) async fn survey(&self) -> Founding {
         let (founding, has_empty) = self.query_once().await;
 
-        // The replies aren't an atomic snapshot, so an acceptor may have been prepared just after
-        // it replied. Only a second query shows that its disk remains empty.
+        // The acceptors reply at different moments, so one that replied "empty" may have been
+        // prepared just afterwards. Warn only if a second query still finds an empty acceptor.
         if matches!(founding, Founding::Done) && has_empty && self.query_once().await.1 {
             warn!(
                 "forms no new cluster, because one exists; an empty acceptor doesn't vote, and `synod status` says what to do"
@@ -105,9 +107,9 @@ impl<'a> Founder<'a> {
         (founding, disks.contains(&Formation::Empty))
     }
 
-    /// Queries the initial members' acceptors. If some don't answer within `limit`, returns a
-    /// `Wait` that names them. Returns `None` if all answer, or if one reports a configuration
-    /// mismatch, which the formation step then reports.
+    /// Checks that the initial members' acceptors answer within `limit`. If some don't, returns a
+    /// `Wait` that names them. Returns `None` if all answer. Also returns `None` if an acceptor has
+    /// a conflicting configuration, so that `step` goes on and reports that conflict.
     pub(crate) async fn call_roll(&self, limit: Duration) -> Option<Wait> {
         let others = self.cluster.acceptors.keys().copied().filter(|id| Some(*id) != self.formation.only);
         let ask = |id| async move { (id, self.cluster.form(id, FormStep::Query, limit).await) };

@@ -53,7 +53,8 @@ pub fn run_program(name: &str, work: impl Future<Output = Result<()>>) -> ExitCo
 /// # Errors
 /// If signals can't be handled.
 pub fn stop_request(lifeline: bool) -> Result<Stop> {
-    // The signal handler stays installed after this value is dropped.
+    // Install a handler, so that SIGHUP doesn't end the process. The handler stays installed after
+    // this value is dropped.
     let _hangups = signal(SignalKind::hangup())?;
     let mut stop = Shutdown::listen()?;
     if lifeline {
@@ -72,8 +73,9 @@ pub(crate) fn is_own_ip(ip: IpAddr) -> bool {
         return ip.is_unspecified() || ip == Host::current().address();
     }
 
-    // With the sysctl `ip_nonlocal_bind`, a socket can bind any address, but can connect only from
-    // an address of this host. Connecting a UDP socket sends no packet.
+    // Binding alone proves nothing: with the sysctl `ip_nonlocal_bind`, a socket can bind any
+    // address. So also connect the socket, which works only from an address of this host.
+    // Connecting a UDP socket sends no packet.
     let connect = |socket: UdpSocket| socket.connect(socket.local_addr()?);
     UdpSocket::bind((ip, 0)).and_then(connect).is_ok()
 }

@@ -1,14 +1,16 @@
-//! Watches inbound connections to keep a server from running an accidental second cluster (S13: a
-//! request is answered only by the cluster that its client intends).
+//! Watches inbound connections, to keep a server from running an accidental second cluster. This
+//! supports rule S13: a request is answered only by the cluster that its client intends.
 //!
 //! Suppose that a cluster starts on one host and grows to three. The first host then loses its
 //! disk, but still has its original configuration. It would form a *twin*: an empty cluster with
 //! the same name as the real one.
 //!
 //! Nothing on that host shows that the real cluster exists, but the other members keep connecting
-//! to it. A server therefore listens for their connections before it forms a cluster, and keeps
-//! listening afterwards. The only voter of a cluster listens too, because its directory may be a
-//! copy from before the cluster grew.
+//! to the host. Such a connection is called a *claim*. A server listens for claims before it forms
+//! a cluster, and keeps watching its connections afterwards.
+//!
+//! A *sole voter*, which is the only voting member in its own member list, listens too. Its
+//! directory may be an old copy, from before the cluster grew.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +31,7 @@ use crate::wait::ACCEPTOR_TIMEOUT;
 pub(crate) const REPLY_TIMEOUT: Duration = ACCEPTOR_TIMEOUT;
 
 /// How long a server listens for the members of an existing cluster. This is longer than the
-/// maximum pause between a peer's connection attempts.
+/// maximum pause between a peer's connection attempts, so every running peer tries at least once.
 pub(crate) fn listening_time(cluster: &Cluster) -> Duration {
     Duration::from_millis(cluster.tuning.reconnect_max_ms * 3 / 2)
 }
@@ -47,8 +49,8 @@ pub(crate) struct Claim {
     pub(crate) has_other_members: bool,
 }
 
-/// Evidence that this server's cluster `own` is a twin of the cluster `caller`, which has connected
-/// to this server and has a quorum.
+/// Evidence that this server's cluster, `own`, is a twin. `caller` is the real cluster: it has
+/// connected to this server, and has a quorum.
 #[derive(Debug)]
 pub(crate) struct Twin {
     pub(crate) own: Profile,
@@ -79,12 +81,12 @@ impl Calls<'_> {
         }
     }
 
-    /// Waits for a connection from a cluster of which this server would form a twin.
+    /// Waits for a claim: a connection which shows that a cluster formed here would be a twin.
     pub(crate) async fn until_claimed(mut self) -> Claim {
         loop {
             let (hello, introduction) = self.next().await;
-            // An older release sends neither its cluster's name nor its roster, so its connection
-            // always counts as a claim.
+            // An older release sends no introduction, which has the cluster's name and roster.
+            // Nothing can then rule out a twin, so such a connection always counts as a claim.
             let is_listed = introduction.as_ref().is_none_or(|it| it.lists_receiver);
             let own_layout = Layout::of(self.server.own_cluster().nodes());
             let has_other_members = introduction.as_ref().is_none_or(|it| !it.layout.is_within(&own_layout));
@@ -99,12 +101,13 @@ impl Calls<'_> {
         }
     }
 
-    /// Waits for a connection from a peer whose roster proves that this member's directory is
-    /// outdated. This applies only to a sole voter.
+    /// Waits until a peer's connection proves that this sole voter's directory is outdated. The
+    /// proof is a roster number that is at least 2 higher than this member's. Never returns for a
+    /// member that isn't a sole voter.
     ///
-    /// For example, a sole voter with roster 3 may have voted for roster 4 without learning the
-    /// result. But roster 5 can't take effect without this member, so a peer with roster 5 proves
-    /// that the member has lost data.
+    /// For example, suppose that a sole voter has roster 3. A peer with roster 4 proves nothing,
+    /// because the member may have voted for roster 4 without learning the result. But roster 5
+    /// can't take effect without this member, so a peer with roster 5 proves that data was lost.
     pub(crate) async fn until_forgotten(mut self, registry: &Registry) {
         loop {
             let (hello, _) = self.next().await;
@@ -117,7 +120,8 @@ impl Calls<'_> {
             };
 
             if is_forgotten() {
-                // The registry may lag behind this member's acceptor, so it is updated first.
+                // The registry (this member's copy of the member list) may lag behind the member's
+                // acceptor. Update it and check again, to avoid a false alarm.
                 registry.settled().await;
                 if is_forgotten() {
                     return;
@@ -126,8 +130,9 @@ impl Calls<'_> {
         }
     }
 
-    /// Waits until an inbound connection shows that this server's cluster is a twin.
-    /// `is_unattended` determines whether a cluster was formed automatically and empty.
+    /// Waits until an inbound connection shows that this server's cluster is a twin. Only a cluster
+    /// that was formed automatically, with an empty store, can be a twin. `is_unattended` tests for
+    /// that.
     pub(crate) async fn until_twin(mut self, is_unattended: impl Fn(&Profile) -> bool) -> Twin {
         loop {
             let (_, Some(introduction)) = self.next().await else { continue };

@@ -1,8 +1,9 @@
-//! Finds a server's roles by resolving the host names in its cluster file.
+//! Determines which roles a server runs, by checking which host names in its cluster file resolve
+//! to this host.
 //!
-//! A failed DNS lookup doesn't show whether the name belongs to this host. The server therefore
-//! runs the roles that it has found, and repeats the lookup. Each name is resolved once per
-//! attempt, so roles that share a name are found together.
+//! A name that doesn't resolve may still belong to this host. The server therefore runs the roles
+//! that it has found so far, and keeps repeating the failed lookups. Each attempt looks up a name
+//! only once, so roles that share a name are found together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -66,7 +67,7 @@ pub struct RoleFinder {
     directories: Directories,
     /// The names that have resolved to this host.
     own: BTreeSet<String>,
-    /// The names that haven't resolved yet, each with an address that contains it.
+    /// The names that haven't resolved yet. Each maps to a `host:port` address with that name.
     pending: BTreeMap<String, String>,
 }
 
@@ -76,7 +77,8 @@ impl RoleFinder {
     pub async fn new(cluster: Cluster, selection: Selection, directories: Directories) -> RoleFinder {
         let mut addresses = Vec::new();
         if !selection.names_gateway() {
-            // A gateway on a member's host is selected with that member, without a lookup.
+            // A gateway that has a member's host name runs with that member, so only the other
+            // gateways need a lookup.
             let is_separate =
                 |gateway: &&str| cluster.nodes().all(|(_, member)| host(member) != host(gateway));
             addresses.extend(cluster.gateways.iter().map(String::as_str).filter(is_separate));
@@ -137,9 +139,12 @@ impl RoleFinder {
         Ok(HostRoles { roles: nodes.into_iter().map(plan).collect::<Result<_, Failure>>()?, gateway })
     }
 
-    /// The roles whose names don't resolve, but which evidently belong to this server: their
-    /// directory exists here, or their host name is that of this machine or its gateway. Any other
-    /// unresolved role may belong to a peer, whose failure must not make this server unhealthy.
+    /// The roles that evidently belong to this server, although their host names don't resolve. The
+    /// evidence is that the role's directory exists here, or that its host name is the name of this
+    /// machine or of its gateway.
+    ///
+    /// These roles make the server unhealthy. Other unresolved roles don't, because they may belong
+    /// to a peer that is down.
     fn missing(&self, running: &HostRoles) -> Vec<NodeId> {
         if self.selection.names_roles() {
             return Vec::new();

@@ -53,8 +53,8 @@ impl Selection {
     }
 
     /// Returns the selected roles with their listening addresses, and the gateway's address.
-    /// `is_own` returns whether an address belongs to this host, and `resolves` whether its host
-    /// name resolves.
+    /// `is_own` tests whether an address belongs to this host. `resolves` tests whether an
+    /// address's host name resolves.
     pub(crate) fn select(
         &self,
         cluster: &Cluster,
@@ -97,8 +97,8 @@ impl Selection {
             self.gateway_or(if self.gateway.is_none() { listed_gateway() } else { NONE }).map(String::from);
 
         if roles.is_empty() && (gateway.is_none() || self.gateway.is_some()) {
-            // A name may resolve later, so these errors use the exit code after which a restart may
-            // help.
+            // A name may resolve later, so a restart may help. These errors therefore don't use
+            // `config_error`, whose exit code means that restarting is useless.
             if let Some(fact) = unresolved(listed.values().copied(), resolves) {
                 return Err(Failure::fatal(format!(
                     "{fact}, and no other address in the cluster file is this host's; nothing was started: check DNS and /etc/hosts"
@@ -118,7 +118,7 @@ pub(crate) fn unresolved<'a>(
     addresses: impl Iterator<Item = &'a str>,
     resolves: impl Fn(&str) -> bool,
 ) -> Option<String> {
-    // A lookup may take seconds, so each name is looked up only once.
+    // Several addresses may share a host name. Check and list each name only once.
     let mut by_name = BTreeMap::from_iter(addresses.map(|address| (host(address), address)));
     by_name.retain(|_, address| !resolves(address));
 
@@ -129,8 +129,8 @@ pub(crate) fn unresolved<'a>(
     }
 }
 
-/// This host's entry of `gateways` in the cluster file. If several servers share a host, its
-/// entries are assigned to them in the order of their learners.
+/// This server's entry of `gateways` in the cluster file. If several servers share a host, the
+/// host's first entry goes to the server with the host's first learner, and so on.
 fn listed_gateway<'a>(
     cluster: &'a Cluster,
     roles: &BTreeMap<NodeId, String>,
@@ -149,8 +149,9 @@ fn listed_gateway<'a>(
         return named.nth(if neighbours.is_empty() { 0 } else { rank? });
     }
 
-    // Otherwise, use an entry that resolves to this host and has no member's host name. An address
-    // that every host has, such as 0.0.0.0, applies only to servers with a learner.
+    // Otherwise, use an entry that resolves to this host, unless it has the host name of a member.
+    // An address that exists on every host, such as 0.0.0.0, is used only by servers that run a
+    // learner.
     let is_on_every_host = |address: &str| {
         synod_protocol::cluster::is_loopback(address) || ["0.0.0.0", "::"].contains(&host(address))
     };

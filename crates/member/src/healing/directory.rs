@@ -1,11 +1,13 @@
-//! The files and directories that automatic disk replacement (`heal_after`) uses. An old directory
-//! is only renamed, so votes are never deleted. For the acceptor a1, the names are:
+//! The files and directories of automatic disk replacement (the setting `heal_after`), in which a
+//! server replaces its acceptor's empty or corrupt directory. The old directory is only renamed
+//! ("set aside"), so votes are never deleted. For the acceptor a1, the names are:
 //!
-//! | name | content |
-//! |---|---|
-//! | `a1/replaces` | The marker file, which contains the ID of the lost disk. |
-//! | `a1.corrupt-TIME-DISK` | The corrupt directory of the disk `DISK`. `TIME` is in Unix seconds. |
-//! | `a1.unused-TIME-DISK` | A replacement for `DISK` that other membership changes have overtaken. |
+//! - `a1/replaces`: the marker file, which contains the ID of the lost disk.
+//! - `a1.corrupt-TIME-DISK`: the corrupt directory of the disk with the ID `DISK`.
+//! - `a1.unused-TIME-DISK`: a directory that was created to replace `DISK`. It was given up,
+//!   because other membership changes took effect first.
+//!
+//! `TIME` is the time of the renaming, in Unix seconds.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -19,7 +21,8 @@ use synod_journal::directory::{remove_file, replace_file};
 use synod_protocol::DiskId;
 
 const MARKER: &str = "replaces";
-/// A disk that corrupts data again within this time is probably failing.
+/// The minimum time between two replacements of a corrupt directory. If data is corrupted again
+/// sooner, the hardware is probably failing, so the replacement is refused.
 const MIN_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Why a directory is set aside.
@@ -38,7 +41,8 @@ pub(crate) struct CorruptCopy {
     time: Duration,
 }
 
-/// Identifies a directory and the versions of its files, so that a change can be detected.
+/// The identity of a directory and the timestamps of its files. Comparing two fingerprints reveals
+/// a change.
 #[derive(Debug)]
 pub(super) struct Fingerprint {
     /// The directory's device and inode, if it exists.
@@ -57,7 +61,8 @@ fn parse_disk(text: &str) -> Option<DiskId> {
 
 impl AcceptorDirectory {
     pub(super) fn fingerprint(&self) -> Fingerprint {
-        // `cp -a` preserves the modification time, but not the change time.
+        // Use the change time (ctime). The modification time would miss files that were restored
+        // with `cp -a`, which preserves it.
         let changed_at = |entry: fs::DirEntry| {
             let metadata = entry.metadata().ok()?;
             Some((entry.file_name(), (metadata.ctime(), metadata.ctime_nsec())))

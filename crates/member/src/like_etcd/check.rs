@@ -1,5 +1,6 @@
-//! `--check-config`: the checks of a start that need no port and no write, so that they can run
-//! while etcd still serves.
+//! Implements `--check-config`, which tests whether a member would start with the given etcd flags.
+//! The checks open no port and write no file, so they can run before a migration, while etcd still
+//! serves.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,17 +22,19 @@ use super::{plan, request_size};
 use crate::member_list::Entry;
 use crate::syntax::{address, socket_path};
 
-/// The record of the next start, with the members that it will have.
+/// The members that the cluster would have at the next start.
 struct Membership {
+    /// The member record (`member.json`) that the start would use. It contains the member list.
     record: Record,
-    /// Says for messages where those members come from.
+    /// A phrase for messages that says where the member list came from.
     origin: String,
 }
 
-/// Logs the warnings of a start, and returns the cluster that the member would run in.
+/// Logs the warnings that a real start would log. Returns the configuration of the cluster in which
+/// the member would run.
 ///
 /// # Errors
-/// If the member would refuse to start, or its peers would refuse its certificates.
+/// If the member would refuse to start, or if its peers would reject its certificates.
 pub fn check(config: &MemberConfig) -> Result<Cluster> {
     config.warn();
     check_directory(&config.data_dir).with_context(|| config.flags.cite("data-dir", "--data-dir"))?;
@@ -65,7 +68,8 @@ fn check_directory(path: &Path) -> Result<()> {
     refuse_native_data(path)
 }
 
-/// As in etcd, existing data takes precedence over `--initial-cluster`.
+/// Predicts the member list of the next start. `member` is the path of the `member` directory. As
+/// in etcd, existing data takes precedence over `--initial-cluster`.
 fn expected_membership(config: &MemberConfig, member: &Path) -> Result<Membership> {
     let from_data =
         |record| Membership { record, origin: format!("with the members in {}", member.display()) };
@@ -75,7 +79,8 @@ fn expected_membership(config: &MemberConfig, member: &Path) -> Result<Membershi
     match RestoredMember::read(member, wal) {
         Ok(Some(restored)) => return record_of(restored).map(from_data),
         Ok(None) => {}
-        // That is the normal state before a migration.
+        // The directory has etcd's files, but Synod can't load them as they are. That is normal
+        // before a migration, so only warn, and take the members from those files.
         Err(why) => {
             warn!("the data must be restored from a snapshot before Synod can start: {why:#}");
             let record = RestoredMember::predict(member, wal).and_then(record_of);
@@ -83,7 +88,7 @@ fn expected_membership(config: &MemberConfig, member: &Path) -> Result<Membershi
         }
     }
 
-    // A directory of release 0.1.1 has its record at the top.
+    // Release 0.1.1 keeps the record directly in the data directory, rather than in `member`.
     let saved = Record::read(member)?.or(Record::read(&config.data_dir)?);
     if let Some(record) = saved.filter(|record| record.known.cluster.is_some()) {
         return Ok(from_data(record));
@@ -96,8 +101,9 @@ fn expected_membership(config: &MemberConfig, member: &Path) -> Result<Membershi
     Ok(Membership { record, origin })
 }
 
-/// etcd's cluster may have grown since its flags were written. If its members are unknown, the
-/// member must therefore be able to have peers.
+/// The fallback if the members can't be read from etcd's files, for the reason `why`. It takes the
+/// members from the flags. But etcd's cluster may have grown since the flags were written, so a
+/// single member is checked as if it had a peer.
 fn assume_several_members(config: &MemberConfig, member: &Path, why: &anyhow::Error) -> Result<Membership> {
     warn!("cannot take the members from {}: {why:#}", member.display());
     let origin = format!(
@@ -109,7 +115,8 @@ fn assume_several_members(config: &MemberConfig, member: &Path, why: &anyhow::Er
     if let [own] = &list.members[..]
         && !config.forces_new_cluster()
     {
-        // The peer is on the same host, so that it demands nothing that this member's URL doesn't.
+        // Invent a peer with the same scheme and host, at port 1. On another host, the peer could
+        // add a requirement, such as TLS, that this member's own URL doesn't have.
         let url = &own.peer_urls[0];
         let peer_urls = vec![format!("{}1", url.trim_end_matches(|it: char| it.is_ascii_digit()))];
         let peer = Entry { id: !own.id, name: format!("{}'s peer", own.name), peer_urls, ..Entry::default() };
@@ -132,7 +139,8 @@ fn check_ports(flags: &Flags, record: &Record) -> Result<()> {
         ("listen-client-http-urls", flags.listen_client_http_urls.0.clone()),
         ("listen-metrics-urls", flags.listen_metrics_urls.0.clone()),
     ] {
-        // An address that one flag lists twice is no conflict, because one socket serves both URLs.
+        // One flag may list the same address twice. That is no conflict, because one socket serves
+        // both URLs, so remove such duplicates.
         let by_address = BTreeMap::from_iter(urls.into_iter().map(|url| (plan::listen_address(&url), url)));
         for url in by_address.into_values() {
             if let Some(other) = bound.iter().find(|other| plan::share_port(other, &url)) {

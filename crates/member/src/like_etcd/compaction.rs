@@ -17,7 +17,8 @@ use crate::gateway::Gateway;
 /// The maximum interval between two compactions. etcd uses this interval in revision mode.
 const MAX_INTERVAL: Duration = Duration::from_secs(300);
 const HOUR_NS: u64 = 3_600_000_000_000;
-/// A retention time that in effect means "until the history is compacted".
+/// A retention time that is long enough to mean "forever", so that only compaction discards
+/// history.
 const TEN_YEARS_S: u64 = 10 * 365 * 24 * 3_600;
 
 /// How much history is retained.
@@ -48,8 +49,8 @@ impl AutoCompaction {
         }))
     }
 
-    /// The number of seconds for which learners must keep uncompacted changes, regardless of their
-    /// size.
+    /// The minimum time for which learners must keep their history, in seconds. It overrides the
+    /// history's size limit, so that learners don't discard revisions that the flags say to keep.
     pub(super) fn history_s(self) -> u64 {
         match self {
             AutoCompaction::Periodic(time) => (time + MAX_INTERVAL).as_secs(),
@@ -57,8 +58,9 @@ impl AutoCompaction {
         }
     }
 
-    /// Compacts the history periodically. Every member samples the current revision, but only the
-    /// member that is reported as the leader compacts.
+    /// Compacts the history periodically. Every member keeps samples of the current revision, to
+    /// know which revision is old enough. Only the member that etcd's clients see as the leader
+    /// compacts.
     pub(super) async fn run(self, client: &Client, gateway: &dyn Gateway) -> Infallible {
         let (age, revisions, pause) = match self {
             AutoCompaction::Periodic(time) => (time, 0, MAX_INTERVAL.min(time / 10)),

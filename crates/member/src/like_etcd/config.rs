@@ -1,5 +1,5 @@
-//! The configuration of a member in etcd mode, which is read from its flags and environment
-//! variables, and validated before anything starts.
+//! The configuration of a member in etcd mode. It is read from the member's flags and environment
+//! variables, and is validated before anything starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use super::plan;
 use crate::composition::Engine;
 use crate::syntax::is_https;
 
-/// The range of `election_timeout_ms`.
+/// The range that Synod allows for `election_timeout_ms`. `--election-timeout` is clamped to it.
 const MIN_ELECTION_MS: usize = 50;
 const MAX_ELECTION_MS: usize = 10_000;
 
@@ -30,11 +30,13 @@ pub struct MemberConfig {
     /// The warnings to log about flags that are ignored or adjusted.
     pub warnings: Vec<String>,
     pub(super) data_dir: PathBuf,
-    /// Whether a member without data joins a running cluster.
+    /// Whether the member joins a running cluster if it has no data
+    /// (`--initial-cluster-state existing`).
     pub(super) joins: bool,
     /// The peer URLs at which other members reach this member, according to the flags.
     pub(super) peer_urls: Vec<String>,
-    /// The tuning overrides, from `SYNOD_*` variables and from etcd's flags.
+    /// The values that replace the defaults of Synod's settings. They come from `SYNOD_*` variables
+    /// and from etcd's flags.
     pub(super) overrides: Vec<Override>,
     pub(super) engine: Engine,
     pub(super) max_learners: usize,
@@ -45,10 +47,10 @@ pub struct MemberConfig {
 }
 
 impl MemberConfig {
-    /// Reads etcd's arguments and the environment.
+    /// Reads the configuration from etcd's command-line arguments and the environment variables.
     ///
     /// # Errors
-    /// If one is wrong, or can't be obeyed and mustn't be ignored.
+    /// If a setting is invalid, or if it is unsupported and ignoring it would be unsafe.
     pub fn read(arguments: &[String], variables: &BTreeMap<String, String>) -> Result<MemberConfig> {
         let (flags, mut warnings) = Flags::read(arguments, variables.clone().into_iter())?;
         let environment = variables.iter().map(|(name, value)| (name.into(), value.into()));
@@ -63,8 +65,8 @@ impl MemberConfig {
                 warnings.push(flags.cite("election-timeout", capped));
             }
 
-            // This override goes first, so that a `SYNOD_*` variable for the same key takes
-            // precedence.
+            // Later overrides win. Insert this one first, so that a `SYNOD_*` variable for the same
+            // key takes precedence.
             overrides.insert(
                 0,
                 Override {
@@ -75,7 +77,8 @@ impl MemberConfig {
             );
         }
 
-        // etcd logs a request that exceeds either threshold, and treats 0 as the default.
+        // etcd logs a request that exceeds either of these thresholds. Synod has only one, so it
+        // uses the lower value. As in etcd, 0 counts as not set.
         let thresholds = [&flags.warning_apply_duration, &flags.warning_unary_request_duration];
         let thresholds = thresholds.into_iter().filter_map(|flag| flag.or_warn(&mut warnings));
         if let Some(threshold) = thresholds.filter(|threshold| !threshold.is_zero()).min() {
@@ -161,8 +164,9 @@ impl MemberConfig {
     }
 }
 
-/// Names the `SYNOD_` variables that have no effect, without their values: those may be secrets.
-/// `others` are the variables that aren't settings or tuning keys.
+/// Returns a warning that lists the `SYNOD_*` variables that have no effect, if there are any. The
+/// warning omits their values, which may be secrets. `others` are the names of the `SYNOD_*`
+/// variables that don't match a setting or a tuning key.
 fn warning_of_ignored(
     mut others: Vec<String>,
     variables: &BTreeMap<String, String>,
@@ -170,12 +174,13 @@ fn warning_of_ignored(
 ) -> Option<String> {
     others.retain(|name| match name.as_str() {
         "SYNOD_ENGINE" | "SYNOD_LOG" | "SYNOD_LOG_FORMAT" => false,
-        // A flag may switch it off. Any other value is off already, or has a warning of its own.
+        // The value `true` is listed if a flag has overridden it. Other values aren't listed: they
+        // either mean false, or get a separate warning in `flag_sources`.
         "SYNOD_INSECURE" => variables[name] == "true" && !flags.insecure.is_on(),
         _ => true,
     });
 
-    // The flag and etcd's spelling of the variable take precedence.
+    // `--heal-after` and `ETCD_HEAL_AFTER` take precedence over `SYNOD_HEAL_AFTER`.
     if flags.heal_after.is_some() && variables.contains_key("SYNOD_HEAL_AFTER") {
         others.push("SYNOD_HEAL_AFTER".into());
     }

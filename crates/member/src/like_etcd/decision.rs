@@ -2,11 +2,12 @@
 //! contents and the flags, like the switch in etcd's `bootstrapCluster`. Its earlier match arms
 //! take precedence.
 //!
-//! Some decisions only tidy up the directory. The directory is then read again for a new decision,
-//! so a start after a crash takes the same path as an uninterrupted start.
+//! Some decisions only tidy up the directory. The member then reads the directory again, and makes
+//! a new decision. So a start after a crash takes the same path as an uninterrupted start.
 //!
-//! A *home* is the directory with a member's data, and a *load* fills a new cluster from a snapshot
-//! or from old data.
+//! A *home* is the directory with a member's data. Its *record* is the file `member.json`. A *load*
+//! fills a new cluster from a snapshot, or from the member's old data. It does so in a second home,
+//! `member.loading`, which finally replaces the first.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::home::{Home, Record, Stage};
 use super::plan;
 use crate::member_list::{Entry, Report};
 
-/// The value of `Record::source` for a cluster that `--force-new-cluster` loads from the member's
+/// The value of `Record::source` if `--force-new-cluster` loads the new cluster from the member's
 /// own data.
 pub(crate) const OWN_STATE: &str = "own state";
 
@@ -29,13 +30,14 @@ pub(crate) struct Found {
     pub(crate) loading: Loading,
 }
 
-/// The current member's data in a data directory.
+/// The contents of a data directory, apart from `member.loading`.
 #[derive(Debug)]
 pub(crate) enum Content {
     Nothing,
     Home(Box<Home>),
-    /// The home of a cluster that was never formed, next to data from release 0.1.1. That data was
-    /// missing at the last start, and the new home would hide it.
+    /// The directory has both data from release 0.1.1, and a newer home whose cluster was never
+    /// formed. This happens if the old data was missing at the last start. The newer home must be
+    /// set aside, because it would otherwise be used instead of that data.
     HidesLegacy,
     /// The output of `etcdutl snapshot restore`.
     Restored(RestoredMember),
@@ -43,7 +45,7 @@ pub(crate) enum Content {
     Unreadable(Error),
 }
 
-/// The contents of `member.loading`, the home that is being loaded to replace the current one.
+/// The contents of `member.loading`, the home in which a load takes place.
 #[derive(Debug)]
 pub(crate) enum Loading {
     Nothing,
@@ -62,14 +64,16 @@ pub(crate) struct Intent {
     name: String,
     peer_urls: Vec<String>,
     value_bytes: u64,
-    /// The formation ID of the cluster that `--initial-cluster` describes. `None` if the flags
-    /// describe no valid cluster.
+    /// A hash that identifies the new cluster that `--initial-cluster` describes. `None` if the
+    /// flags describe no valid cluster.
     formation: Option<u64>,
-    /// Whether this process has already found that its acceptor can't vote.
+    /// Whether an earlier start attempt in this process has found that the acceptor can't vote.
     pub(crate) has_lost_vote: bool,
+    /// How long a member that has lost its data waits for its volume to be mounted, before it
+    /// replaces its disk automatically. `None` if automatic replacement is off.
     pub(crate) heal_after: Option<Duration>,
-    /// Whether the member has waited `heal_after` for its volume. It then joins its cluster again,
-    /// even if its flags ask for a new one.
+    /// Whether the member has waited for `heal_after` without its data appearing. It then rejoins
+    /// its cluster, even if its flags ask for a new cluster.
     pub(crate) has_waited: bool,
 }
 
@@ -88,14 +92,14 @@ impl Intent {
         }
     }
 
-    /// Whether a member without data may rejoin with a new disk as `own`, which is the entry with
-    /// its peer URL in the reported list.
+    /// Whether this member, which has lost its data, may rejoin the reported cluster with a new
+    /// disk. `own` is the entry in the cluster's member list that has this member's peer URL.
     pub(crate) fn may_rejoin_as(&self, own: &Entry, report: &Report) -> bool {
         self.heal_after.is_some() && self.obstacle_to_rejoining(own, report).is_none()
     }
 
-    /// The reason, if any, why this process can't replace the disk of the member `own` in the
-    /// reported cluster, however long it waits.
+    /// The reason why this process can't replace the disk of the member `own`, however long it
+    /// waits. `None` if the report shows no such obstacle.
     pub(crate) fn obstacle_to_rejoining(&self, own: &Entry, report: &Report) -> Option<&'static str> {
         if own.name != self.name {
             Some("the member at its peer URL has another name")
@@ -118,31 +122,35 @@ impl Intent {
         !is_legacy && !record.known.list.at(&self.peer_urls).any(|member| member.number == record.number)
     }
 
-    /// Whether `--force-new-cluster` should take effect if the acceptor in `home` turns out to be
-    /// unable to vote. This applies only to a single-member cluster.
+    /// Whether the member should start again and apply `--force-new-cluster`, if its acceptor turns
+    /// out to be unable to vote. This concerns only a single-member cluster. There are no other
+    /// members to drop there, so the flag otherwise has no effect.
     pub(crate) fn forces_without_vote(&self, home: &Home) -> bool {
         self.forces && !self.has_lost_vote && home.is_formed() && home.record.known.list.members.len() == 1
     }
 
-    /// Whether `--force-new-cluster` takes effect for `home`. It drops the other members only at
-    /// the first start with the flag, because the flag often stays in a service's unit file.
+    /// Whether `--force-new-cluster` takes effect for `home`.
+    ///
+    /// If there are other members, the flag takes effect only at the first start that has it. The
+    /// flag often stays in a service's unit file, and must not drop members that were added later.
+    /// If there are no other members, it takes effect only if the acceptor can't vote.
     fn forces_from(&self, home: &Home) -> bool {
         let record = &home.record;
         let has_others = record.known.list.members.len() > 1 || record.stage == Stage::Outdated;
         self.forces && home.is_formed() && if has_others { !record.was_forced } else { self.has_lost_vote }
     }
 
-    /// Whether this start would begin the same load as the interrupted one, whose record is
-    /// `begun`.
+    /// Whether an interrupted load can be resumed, because the snapshot and the flags are
+    /// unchanged. `begun` is the record of that load.
     fn resumes(&self, begun: &Record, restored: &RestoredMember) -> bool {
         begun.source.as_ref() == Some(&restored.fingerprint)
             && begun.value_bytes == self.value_bytes
             && begun.was_forced == self.forces
     }
 
-    /// Whether `home` belongs to an unfinished formation that must be abandoned, because the flags
-    /// have changed or the member is to join an existing cluster instead. Once a cluster is formed,
-    /// the flags don't determine its members.
+    /// Whether to abandon an unfinished formation in `home`. That is necessary if the flags have
+    /// changed, or if the member must join an existing cluster instead. Always false once the
+    /// cluster is formed, because the flags then don't determine its members.
     fn abandons_formation(&self, home: &Home) -> bool {
         let record = &home.record;
         let is_same = self.formation == Some(record.formation) && self.value_bytes == record.value_bytes;
@@ -150,8 +158,9 @@ impl Intent {
         !home.is_formed() && (!is_same || is_left_out)
     }
 
-    /// If `record` belongs to a different member than the flags describe, returns the listed member
-    /// that has the flags' name and peer URL.
+    /// Detects a data directory that belongs to another member of the same cluster. If the flags'
+    /// name and peer URL match a listed member other than the owner of `record`, returns that
+    /// member.
     fn other_intended_member(&self, record: &Record) -> Option<Entry> {
         let mut listed = record.known.list.at(&self.peer_urls);
         listed.find(|member| member.name == self.name && member.name != record.own().name).cloned()
@@ -163,7 +172,7 @@ impl Intent {
 pub(crate) enum Decision {
     /// Form the cluster of `--initial-cluster`.
     Form,
-    /// Join a running cluster that has announced this member.
+    /// Join a running cluster, whose member list must already have this member.
     Join,
     /// Continue with the existing home, even if its formation is unfinished.
     Resume(Box<Home>),
@@ -177,10 +186,10 @@ pub(crate) enum Decision {
     Refuse(Refusal),
 }
 
-/// A change to the data directory, after which a new decision is made.
+/// A change to the data directory. Afterwards, `decide` is called again.
 #[derive(Debug)]
 pub(crate) enum Chore {
-    /// Replace the old home with the loaded one.
+    /// Replace the old home with `member.loading`, whose load is complete.
     Install,
     /// Set aside a load that is no longer requested.
     AbandonLoad,
@@ -196,7 +205,7 @@ pub(crate) enum Refusal {
     Unusable(Error),
     Removed,
     Outdated(Box<Home>),
-    /// The home belongs to a different member than this entry, which the flags describe.
+    /// The home belongs to another member. The entry is the member that the flags describe.
     OtherOwner(Box<Home>, Box<Entry>),
 }
 
@@ -211,8 +220,8 @@ pub(crate) fn decide(Found { content, loading }: Found, intent: &Intent) -> Deci
         (Loading::Unreadable(why), _) | (_, Content::UsedByEtcd(why)) => {
             Decision::Refuse(Refusal::Unusable(why))
         }
-        // An interrupted installation may have moved half of the old home, which makes it
-        // unreadable. This arm therefore precedes the next one.
+        // A crash during `Chore::Install` may leave the old home half moved, and so unreadable. The
+        // installation must then be resumed, so this arm precedes the refusal below.
         (Loading::Begun(begun), content) if is_finished(&begun.record, &content) => {
             Decision::Tidy(Chore::Install)
         }

@@ -1,11 +1,12 @@
 //! The data directory (`--data-dir`) of a member in etcd mode: locking it, reading its contents,
-//! and renaming its subdirectories. Old data is set aside, and never deleted.
+//! and renaming its subdirectories. Old data is renamed ("set aside"), and never deleted. A
+//! [home](super::home) is a directory with one member's data.
 //!
-//! | name | content |
-//! |---|---|
-//! | `member` | This member's [home](super::home) with its data, or the files that etcd's tools have put there. |
-//! | `member.loading` | The next home, until its cluster is loaded. |
-//! | `member.etcd`, `member.replaced`, ... | Data that was set aside. A repeated name gets a number. |
+//! - `member` is the current home. It may instead contain files that etcd or `etcdutl` has written.
+//! - `member.loading` is the next home, while a new cluster is being filled from a snapshot or from
+//!   old data.
+//! - `member.etcd`, `member.replaced` and similar directories hold data that was set aside. If such
+//!   a name is taken, a number is appended.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -29,8 +30,9 @@ use super::files::{make_directory, rename};
 use super::home::{CLUSTER_FILE, GUARD_FILE, Home, RECORD_FILE, Record, without_record};
 use super::legacy::{self, FORMING_FILE};
 
-/// The files in a home, apart from its roles' directories. The cluster file identifies a home of
-/// release 0.1.1, so it is moved last, and an interrupted move can be repeated.
+/// The files in a home, apart from its roles' directories. They are moved in this order. The
+/// cluster file must be last, because a home of release 0.1.1 is recognized by that file. After an
+/// interrupted move, the home is thus still recognized, and the move is repeated.
 const OWN_FILES: [&str; 8] = [
     CLIENT_TLS_DIR,
     PEER_TLS_DIR,
@@ -42,8 +44,8 @@ const OWN_FILES: [&str; 8] = [
     CLUSTER_FILE,
 ];
 
-/// The file with the state that `--force-new-cluster` has recovered. It exists until that state is
-/// loaded.
+/// The file in which `--force-new-cluster` saves the member's old state. It is deleted once the new
+/// cluster has been loaded from it.
 pub(crate) const RESCUE_FILE: &str = "recovered";
 
 /// A data directory that this process has locked.
@@ -88,7 +90,8 @@ impl DataDirectory {
         Ok(DataDirectory { path, lock })
     }
 
-    /// Whether the path no longer leads to the locked directory, for example after a mount.
+    /// Whether the path leads somewhere other than the locked directory, for example because a
+    /// volume was mounted there.
     pub(crate) fn is_replaced(&self) -> bool {
         match (fs::metadata(&self.path), self.lock.0.metadata()) {
             (Ok(found), Ok(locked)) => (found.dev(), found.ino()) != (locked.dev(), locked.ino()),
@@ -143,8 +146,8 @@ impl DataDirectory {
     /// Removes a home in which no role has run, so that a refused start leaves nothing behind.
     pub(crate) fn remove_if_unused(&self, home: &Path) {
         if roles_in(home).is_empty() {
-            // Errors are expected and ignored. A file may be absent or belong to etcd, and a home
-            // that contains other files must stay.
+            // Errors are expected, and are ignored. A file may be absent, `GUARD_FILE` may be a
+            // directory of etcd's, and a home that contains other files must stay.
             for file in OWN_FILES.map(|name| home.join(name)) {
                 let _ = fs::remove_file(&file).or_else(|_| fs::remove_dir_all(&file));
             }
@@ -166,17 +169,17 @@ impl DataDirectory {
         rename(directory, &to)
     }
 
-    /// Sets all other data aside, and renames `member.loading` to `member`. This can be interrupted
-    /// and repeated.
+    /// Sets all other data aside, and renames `member.loading` to `member`. If this is interrupted,
+    /// it can safely be run again.
     pub(crate) fn install_loaded(&self) -> Result<()> {
-        // The file exists only after `--force-new-cluster`.
+        // Ignore an error, because the file exists only after `--force-new-cluster`.
         let _ = fs::remove_file(self.loading().join(RESCUE_FILE));
         let member = self.member();
         let is_etcds = member.join(GUARD_FILE).is_dir();
 
-        // Synod's data can share a directory with other data: release 0.1.1 keeps it at the top
-        // level, and etcd's files may have been copied into a home. Such data is moved file by
-        // file.
+        // In two cases, Synod's old data shares a directory with other data, and must be moved file
+        // by file. Release 0.1.1 keeps its data directly in the data directory. And an operator may
+        // have copied etcd's files into an existing home.
         let mixed =
             [(&self.path, self.is_legacy()), (&member, is_etcds && member.join(CLUSTER_FILE).exists())];
         for (home, _) in mixed.into_iter().filter(|(_, has_state)| *has_state) {

@@ -1,10 +1,12 @@
 //! Reads a `member` directory that etcd or `etcdutl` has written, to determine whether Synod can
 //! load it.
 //!
-//! `etcdutl snapshot restore` writes the snapshot's database and a write-ahead log (WAL). That WAL
-//! contains the member and cluster IDs, and one entry of Raft term 1 for each member. Any leader
-//! adds an entry of a later term. Such an entry shows that etcd has served from the directory, so
-//! its database may lack the last writes.
+//! Synod loads only a directory that `etcdutl snapshot restore` has just created. Such a directory
+//! has the snapshot's database and a write-ahead log (WAL). The WAL contains the member ID, the
+//! cluster ID, and one entry of Raft term 1 for each member.
+//!
+//! Any leader adds an entry of a later term. Such an entry shows that etcd has served from the
+//! directory. The last writes may then be only in the WAL, so Synod refuses the directory.
 
 use std::fs::{self, File};
 use std::io::{BufReader, ErrorKind, Read};
@@ -20,7 +22,7 @@ use synod_operator::backup::etcd_members;
 use crate::member_list::Entry;
 
 const FIRST_WAL: &str = "0000000000000000-0000000000000000.wal";
-/// The kinds of a WAL's records.
+/// etcd's codes for the types of WAL records that this module reads.
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
 /// A limit far above the size of any record in a freshly restored WAL.
@@ -60,14 +62,14 @@ struct ConfChange {
 #[derive(Deserialize)]
 struct AddedMember {
     id: u64,
-    /// Absent until the member has started.
+    /// Absent in the JSON if the member has never started.
     #[serde(default)]
     name: String,
     #[serde(rename = "peerURLs")]
     peer_urls: Vec<String>,
 }
 
-/// Parses etcd's JSON for a member.
+/// Parses the JSON in which etcd stores a member's ID, name and peer URLs.
 fn parse_member(json: &[u8]) -> Result<Entry> {
     let AddedMember { id, name, peer_urls } = serde_json::from_slice(json)?;
     ensure!(!peer_urls.is_empty(), "one of its members has no URL");
@@ -81,26 +83,29 @@ fn has_files(directory: &Path) -> bool {
     }
 }
 
-/// The directory of the WAL. `flag` is `--wal-dir`.
+/// The directory with the WAL. `flag` is the value of `--wal-dir`. It is used only if that
+/// directory exists, and `member/wal` has no files.
 fn wal_directory(member: &Path, flag: Option<&str>) -> PathBuf {
     let usual = member.join("wal");
     flag.map(PathBuf::from).filter(|wal| wal.exists() && !has_files(&usual)).unwrap_or(usual)
 }
 
-/// What `etcdutl snapshot restore` has made.
+/// The contents of a `member` directory that `etcdutl snapshot restore` has created.
 #[derive(Debug, Default)]
 pub(crate) struct RestoredMember {
     pub(crate) database: PathBuf,
-    /// Distinguishes this restore from another one, even of the same snapshot.
+    /// The database file's size and modification time. They distinguish this restore from any
+    /// other, even from one of the same snapshot.
     pub(crate) fingerprint: String,
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
-    /// The members, without numbers.
+    /// The members of the restored cluster. Their `number` fields aren't assigned yet.
     pub(crate) members: Vec<Entry>,
 }
 
 impl RestoredMember {
-    /// `None` if `member` has no file of etcd's. `wal` is `--wal-dir`.
+    /// Reads the directory `member`. `wal` is the value of `--wal-dir`. Returns `None` if the
+    /// directory has none of etcd's files. Fails if it has some, but they aren't a fresh restore.
     pub(crate) fn read(member: &Path, wal: Option<&str>) -> Result<Option<RestoredMember>> {
         if !["snap", "wal", "member"].into_iter().any(|name| has_files(&member.join(name))) {
             return Ok(None);
@@ -118,8 +123,9 @@ impl RestoredMember {
         })
     }
 
-    /// What a restore with the same members would make of a directory that etcd serves from. It has
-    /// only the ids and the members.
+    /// Reads the IDs and the members from a directory that etcd has served from, or still serves
+    /// from. `--check-config` uses them to predict the result of a restore with the same members.
+    /// The other fields of the result are empty.
     pub(super) fn predict(member: &Path, wal: Option<&str>) -> Result<RestoredMember> {
         let Metadata { member_id, cluster_id } = read_ids(&wal_directory(member, wal)).context("its WAL")?;
         let listed = etcd_members(&member.join("snap/db")).context("snap/db")?;
@@ -149,19 +155,22 @@ impl RestoredMember {
             } else if record.kind == ENTRY {
                 let entry = RaftEntry::decode(&*record.data)?;
 
-                // A restore writes only term 1; any later one needs an election.
+                // A restore writes only entries of term 1. A later term proves that etcd has held
+                // an election.
                 ensure!(entry.term == 1, HAS_SERVED);
                 restored.members.push(parse_member(&ConfChange::decode(&*entry.data)?.context)?);
             }
         }
 
-        // A member that has joined a cluster begins without these entries.
+        // A restore writes an entry for this member. If there is none, etcd itself has created the
+        // WAL, when this member joined a running cluster.
         ensure!(restored.members.iter().any(|member| member.id == restored.member_id), HAS_SERVED);
         Ok(restored)
     }
 }
 
-/// Every file of a WAL begins with the ids. etcd may delete the older ones at any moment.
+/// Reads the member ID and the cluster ID, with which every file of a WAL begins. This uses the
+/// newest file, because a running etcd may delete the older ones at any moment.
 fn read_ids(wal: &Path) -> Result<Metadata> {
     let files = fs::read_dir(wal)?.flatten().map(|file| file.path());
     let newest = files.filter(|path| path.extension() == Some("wal".as_ref())).max();
@@ -174,7 +183,9 @@ fn read_ids(wal: &Path) -> Result<Metadata> {
     }
 }
 
-/// A frame has the record's length in 7 bytes, that of its padding in one, and then both.
+/// Reads the next record of a WAL file, or returns `None` at the end. Each record has an 8-byte
+/// header, and is followed by padding. The header's first 7 bytes are the record's length. The low
+/// 3 bits of its last byte are the padding's length.
 fn next_record(input: &mut impl Read) -> Result<Option<WalRecord>> {
     let mut head = [0; 8];
     match input.read_exact(&mut head) {

@@ -41,8 +41,8 @@ pub(super) fn write_private(path: &Path, text: &str) -> Result<()> {
 
 #[cfg(test)]
 thread_local! {
-    /// A test hook that is called after each operation, where a crash would leave a different state
-    /// on disk.
+    /// A test hook that is called after each file operation. These are the points at which a test
+    /// can simulate a crash.
     pub(crate) static AFTER_EACH: std::cell::Cell<fn()> = const { std::cell::Cell::new(|| ()) };
 }
 

@@ -1,10 +1,14 @@
-//! Collects the text of each of etcd's flags from the arguments, environment variables or config
-//! file.
+//! Collects the unparsed value of each etcd flag from the command-line arguments, the environment
+//! variables or the config file.
 //!
-//! The [table](super::flag_table) specifies how each flag is treated. An unknown flag is ignored,
-//! unless it seems to concern security, or is a misspelling that would make this member form a
-//! separate cluster. An obsolete security setting is ignored only if the other settings give the
-//! same protection.
+//! The [table](super::flag_table) specifies how each known flag is treated. An unknown flag is
+//! ignored with a warning, unless that would be dangerous. The member refuses to start if the
+//! unknown flag:
+//!
+//! - seems to concern security. The exception is an obsolete setting whose protection the other
+//!   settings already give.
+//! - misspells a flag such as `--initial-cluster`, without which this member would form a separate
+//!   cluster.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,15 +26,17 @@ pub(super) const CHECK_CONFIG: &str = "check-config";
 pub(super) const HEAL_AFTER: &str = "heal-after";
 /// Synod's own flags, which remain effective when a config file is used.
 const OWN_FLAGS: [&str; 3] = [INSECURE, CHECK_CONFIG, HEAL_AFTER];
-/// A flag with one of these words in its name concerns security.
+/// A flag is assumed to concern security if its name contains one of these words.
 const SECURITY_WORDS: [&str; 9] =
     ["auth", "ca", "cert", "cipher", "crl", "key", "password", "tls", "security"];
-/// The supported flags that decide on membership. Another spelling of one isn't ignored.
+/// The flags that determine which cluster the member joins or forms. A misspelling of one, such as
+/// `--initial_cluster`, prevents the start.
 const MEMBER_LISTS: [&str; 3] = ["initial-cluster", "initial-cluster-state", "force-new-cluster"];
-/// The tables of a config file.
+/// The keys of a config file that contain a table of nested settings.
 const TABLES: [&str; 4] =
     ["client-transport-security", "peer-transport-security", "discovery-config", "socket-options"];
-/// The flags that etcd reads from a list in the file, without splitting its items.
+/// The flags whose list items may contain commas. If the config file has a list for one of them,
+/// etcd doesn't split the items further.
 const LISTS_OF_TEXT: [&str; 4] =
     ["peer-cert-allowed-cn", "peer-cert-allowed-hostname", "client-cert-allowed-hostname", "log-outputs"];
 
@@ -38,7 +44,7 @@ const LISTS_OF_TEXT: [&str; 4] =
 #[derive(Clone, Debug)]
 struct Setting {
     text: String,
-    /// The items of a list in the file, where etcd lets them contain commas.
+    /// The separate items, if the flag is in `LISTS_OF_TEXT` and the config file has a list for it.
     items: Option<Vec<String>>,
     written: Written,
 }
@@ -49,7 +55,7 @@ impl PartialEq for Setting {
     }
 }
 
-/// Settings by the names of their flags, without the dashes.
+/// The settings, by flag name without the leading dashes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct FlagTexts(BTreeMap<String, Setting>);
 
@@ -72,13 +78,14 @@ impl FlagTexts {
                 {
                     flags.set(&name, value, written)
                 }
-                // As in etcd, a variable that matches no flag is ignored, whatever its name.
+                // As in etcd, an `ETCD_*` variable that matches no flag never prevents the start,
+                // even if its name seems to concern security.
                 Some(_) => unknown.push(variable),
                 None if variable == "SYNOD_INSECURE" && value == "true" => {
                     flags.set(INSECURE, value, written)
                 }
-                // This variable disables a protection, so all of Synod's programs accept only
-                // `true`.
+                // This variable disables a protection. So, as in all of Synod's programs, only the
+                // exact value `true` enables it, and a value such as `1` doesn't.
                 None if variable == "SYNOD_INSECURE" && !is_off(&value) => {
                     warnings.push(format!(
                         "ignores SYNOD_INSECURE={:?}: only `true` switches it on",
@@ -106,7 +113,7 @@ impl FlagTexts {
         if let Some(Setting { text: path, .. }) = flags.0.remove("config-file") {
             let file = yaml::read_text(&path).and_then(|text| FlagTexts::parse_file(&text, &mut warnings));
             let mut file = file.with_context(|| format!("--config-file {path}"))?;
-            // In the file, it would keep the member from ever starting.
+            // Ignore `check-config` in the file, where it would keep the member from ever starting.
             unknown.extend(file.0.remove_entry(CHECK_CONFIG).map(|(name, _)| name));
             file.0.extend(OWN_FLAGS.into_iter().filter_map(|name| flags.0.remove_entry(name)));
 
@@ -159,8 +166,8 @@ impl FlagTexts {
         Ok((flags, warnings))
     }
 
-    /// If `name` is an obsolete security setting, returns the supported setting that makes it
-    /// redundant, if that is given.
+    /// Checks whether `name` is an obsolete security setting that can safely be ignored. If the
+    /// user has also given a supported setting with the same protection, returns that setting.
     fn same_protection(&self, name: &str, value: &str) -> Option<&Written> {
         let current = current_name(name)?;
         if !is_security_flag(&current, value) {
@@ -176,7 +183,8 @@ impl FlagTexts {
                 is_true(value) && is_true(&other.text)
             }
         };
-        // With a trusted CA file, peers always use TLS and must present a certificate.
+        // A trusted CA file makes these two flags redundant: with it, peers always use TLS and must
+        // present a certificate.
         let stronger = match current.as_str() {
             "peer-client-cert-auth" | "peer-auto-tls" => self.setting("peer-trusted-ca-file"),
             _ => None,
@@ -184,7 +192,7 @@ impl FlagTexts {
         stronger.or_else(|| self.setting(&current).filter(is_equivalent)).map(|other| &other.written)
     }
 
-    /// An empty value is the same as none.
+    /// Sets the flag `name`. An empty value unsets it.
     fn set(&mut self, name: &str, value: String, written: Written) {
         if value.is_empty() {
             self.0.remove(name);
@@ -193,8 +201,8 @@ impl FlagTexts {
         }
     }
 
-    /// Reads YAML, or JSON. As in etcd, keys may have any letter case, and of two spellings the one
-    /// that sorts last counts.
+    /// Parses the text of a config file, which is YAML or JSON. As in etcd, keys may have any
+    /// letter case. If two keys differ only in case, the one that sorts last wins.
     fn parse_file(text: &str, warnings: &mut Vec<String>) -> Result<FlagTexts> {
         let yaml::Document { settings, ignored_line } = yaml::parse(text)?;
         warnings.extend(ignored_line.map(|line| {
@@ -222,7 +230,8 @@ impl FlagTexts {
             }
         }
 
-        // etcd reads security settings only in their tables, and the others only at the top.
+        // A setting may appear both in a nested table and at the top level. The value that etcd
+        // would read wins: the nested one for a security setting, and the top-level one otherwise.
         for (name, setting) in nested.0 {
             if has_security_word(&name) || !flags.0.contains_key(&name) {
                 flags.0.insert(name, setting);
@@ -252,8 +261,11 @@ impl FlagTexts {
         }
     }
 
-    /// Release 0.1.5 converts unquoted text that looks like a number or a boolean. If that gave the
-    /// data directory another name, an upgrade must not start with an empty one.
+    /// Fails if an upgrade from release 0.1.5 would start with an empty data directory by mistake.
+    ///
+    /// That release converts unquoted values that look like numbers or booleans. For example, it
+    /// reads `name: 007` as `7.0`, and keeps its data in `7.0.etcd`. This release keeps the text,
+    /// so it would use the empty directory `007.etcd`.
     fn check_converted_directory(&self, settings: &Table) -> Result<()> {
         let (flag, suffix) =
             if self.get("data-dir").is_some() { ("data-dir", "") } else { ("name", ".etcd") };
@@ -272,7 +284,7 @@ impl FlagTexts {
         Ok(())
     }
 
-    /// The flags that have no meaning here, each with the reason.
+    /// The given flags that have no meaning in Synod, each with the reason.
     pub(super) fn meaningless(&self) -> impl Iterator<Item = (&str, &'static str)> {
         let rows = self.0.keys().filter_map(|name| Some((name.as_str(), Row::of(stable_name(name))?)));
         rows.filter(|(_, row)| row.treatment == Treatment::Meaningless).map(|(name, row)| (name, row.text))
@@ -293,9 +305,10 @@ impl FlagTexts {
     }
 }
 
-/// The supported flag that an obsolete or misplaced name stands for.
+/// If `name` is an obsolete or misplaced form of a supported flag, returns that flag's name.
 fn current_name(name: &str) -> Option<String> {
-    // Old sample files repeat the prefix `peer-` inside `peer-transport-security`.
+    // Old sample files repeat the prefix `peer-` in the keys of `peer-transport-security`, which
+    // results in names that begin with `peer-peer-`.
     let usual = usual_spelling(name).replace("peer-peer-", "peer-");
     let current = match usual.as_str() {
         "ca-file" => "trusted-ca-file",
@@ -308,20 +321,22 @@ fn current_name(name: &str) -> Option<String> {
     (current != name && Row::of(current)?.treatment == Treatment::Obeyed).then(|| current.into())
 }
 
-/// Whether a key at the top of the file is no setting, but only holds values for aliases, as in
-/// `x-tls: &tls`. Its name then says nothing about security.
+/// Whether a top-level key only defines values for YAML aliases to reuse, as in `x-tls: &tls`. Such
+/// a key isn't a setting, so a word such as `tls` in its name must not prevent the start.
 fn is_template(name: &str, node: &Node) -> bool {
     let is_flag = OWN_FLAGS.contains(&name) || Row::of(stable_name(name)).is_some();
     !is_flag && (node.has_anchor || name.starts_with("x-"))
 }
 
-/// The flag for a key in one of [`TABLES`].
+/// The name of the flag that corresponds to `key` in `table`, which is one of [`TABLES`]. `None` if
+/// the key is ignored.
 fn flag_in_table(table: &str, key: &str) -> Option<String> {
     Some(match table.split('-').next()? {
         side @ ("client" | "peer") if key.starts_with("allowed-") => format!("{side}-cert-{key}"),
         "client" if key == "skip-client-san-verification" => return None,
         "client" => key.into(),
-        // Generated config files contain this table even if discovery isn't used.
+        // Generated config files contain this table even if discovery isn't used. So keep only the
+        // keys that would enable discovery, which Synod refuses.
         "discovery" => Some(format!("discovery-{}", key.trim_start_matches("discovery-")))
             .filter(|flag| is_refused(flag))?,
         prefix => format!("{prefix}-{key}"),
@@ -340,7 +355,7 @@ fn usual_spelling(name: &str) -> String {
     name.to_lowercase().replace('_', "-")
 }
 
-/// Fails if a flag that etcd doesn't have mustn't be ignored.
+/// Checks a flag that isn't in the table of known flags. Fails if ignoring it would be unsafe.
 fn check_unknown(name: &str, Setting { text, written, .. }: &Setting) -> Result<()> {
     let usual = usual_spelling(name);
     if is_security_flag(&usual, text) {
@@ -356,7 +371,8 @@ fn check_unknown(name: &str, Setting { text, written, .. }: &Setting) -> Result<
         );
     }
 
-    // A mistyped `--check-config` must not start the member.
+    // Also recognize `--checkconfig`. A user who mistypes `--check-config` wants only a check, so
+    // the member must not start.
     let usual = if usual == CHECK_CONFIG.replace('-', "") { CHECK_CONFIG.into() } else { usual };
     let must_be_exact = MEMBER_LISTS.contains(&&*usual) || usual == CHECK_CONFIG;
     ensure!(!must_be_exact || is_off(text), "{written} is misspelled: the flag is --{usual}");
@@ -367,11 +383,12 @@ fn check_unknown(name: &str, Setting { text, written, .. }: &Setting) -> Result<
     Ok(())
 }
 
-/// Whether a setting asks for more protection than its default gives.
+/// Whether a setting seems to request more protection than etcd gives by default.
 fn is_security_flag(name: &str, value: &str) -> bool {
     match (name, value) {
         ("tls-min-version", "TLS1.2") | ("tls-max-version", "TLS1.3") | ("auth-token", "simple") => false,
-        // The last two are what etcd shows when it calls itself.
+        // These flags restrict no client, despite their names. The last two specify the certificate
+        // that etcd presents when it connects to itself.
         ("self-signed-cert-validity" | "client-cert-file" | "client-key-file", _) => false,
         _ => !is_off(value) && has_security_word(name),
     }

@@ -45,7 +45,8 @@ impl Treatment {
 pub struct Row {
     pub treatment: Treatment,
     names: &'static str,
-    /// The name of each flag's type. Flags without a type accept any value.
+    /// The name of each flag's type. Empty if the member doesn't use these flags' values, in which
+    /// case any value is accepted.
     pub types: &'static [&'static str],
     /// The flags' effect, or the reason why they have none.
     pub text: &'static str,
@@ -87,8 +88,8 @@ pub fn as_help() -> String {
     )
 }
 
-/// The table in Markdown, as in the manual. The manual has the same flags, with longer
-/// descriptions.
+/// The table in Markdown, in the format of the manual. The manual lists the same flags, but has
+/// longer descriptions.
 pub fn as_markdown() -> String {
     render(
         |heading| format!("\n## {heading}\n\n| flag | here |\n|---|---|\n"),
@@ -102,9 +103,11 @@ pub fn as_markdown() -> String {
     )
 }
 
-/// Defines [`TABLE`] and [`Flags`] from the same rows. A row has one of two forms. Braces list
-/// flags whose values the member uses, each with its field and type. Brackets list only the names
-/// of flags whose values aren't needed.
+/// Defines [`TABLE`] and [`Flags`] from the same rows. A row has one of two forms:
+///
+/// - `Treatment { "flag" => field: Type, } "text";` if the member uses the flags' values. Each flag
+///   becomes a field of `Flags`.
+/// - `Treatment ["flag other-flag"] "text";` if it doesn't.
 macro_rules! table {
     ($($treatment:ident $({ $($flag:literal => $field:ident: $kind:ty,)+ })? $([$names:literal])? $text:literal;)*) => {
         pub static TABLE: &[Row] = &[$(Row {
@@ -124,9 +127,9 @@ macro_rules! table {
             pub check_config: Switch,
             /// Synod's own flag that enables automatic disk replacement.
             pub(super) heal_after: Option<String>,
-            /// How the user wrote each of etcd's flags above.
+            /// How the user wrote each of the etcd flags that has a field here, for error messages.
             pub(super) written: BTreeMap<&'static str, Written>,
-            /// The flags above that are set, to a value other than false.
+            /// The etcd flags that have a field here, and are set to a value other than false.
             pub(super) in_use: BTreeSet<&'static str>,
             /// The flags that are set but have no meaning in Synod, each with the reason.
             pub(super) meaningless: Vec<(String, &'static str)>,

@@ -1,7 +1,8 @@
 //! The types of etcd's flags, each with its parser.
 //!
-//! Quotation marks around a value, which Docker's env files leave in place, are stripped only from
-//! a boolean. In a name or a path they are part of the text, as they are for etcd.
+//! A value may arrive with quotation marks around it, because Docker's env files don't remove them.
+//! They are stripped only from a boolean. In a name or a path they stay part of the text, as in
+//! etcd.
 
 use std::fmt;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::syntax::{duration, interval, url};
 const TRUE: [&str; 6] = ["true", "t", "1", "yes", "y", "on"];
 const FALSE: [&str; 6] = ["false", "f", "0", "no", "n", "off"];
 
-/// A setting as the user wrote it, for messages: an argument, a variable, or a line of the file.
+/// A setting as the user wrote it: an argument, an environment variable, or a line of the config
+/// file. Messages quote this text.
 #[derive(Clone)]
 pub(super) struct Written(String);
 
@@ -55,12 +57,13 @@ pub struct BadValue {
     written: Written,
 }
 
-/// A flag with a value that isn't empty.
+/// A flag that the user has set, with its unparsed value. The value isn't empty.
 #[derive(Clone, Copy)]
 pub(super) struct Given<'a> {
     pub(super) flag: &'static str,
     pub(super) text: &'a str,
-    /// The items of a list, if the config file has separated them already.
+    /// The items of a list in the config file, if this flag's items may contain commas. They must
+    /// not be split again.
     pub(super) items: Option<&'a [String]>,
     pub(super) written: &'a Written,
 }
@@ -102,8 +105,8 @@ impl<T: FlagType> FlagType for Option<T> {
     }
 }
 
-/// A flag whose invalid value doesn't always prevent the start, because the flag only affects
-/// tuning, or matters only together with another flag.
+/// A flag whose invalid value is an error only if the member needs that value. This is for flags
+/// that only affect tuning, or that matter only together with another flag.
 #[derive(Clone, Debug)]
 pub struct Tolerated<T>(Option<Result<T, BadValue>>);
 
@@ -134,7 +137,7 @@ impl<T: FlagType> FlagType for Tolerated<T> {
     }
 }
 
-/// The text between a pair of quotation marks that surrounds all of it.
+/// If the whole text is enclosed in quotation marks, returns the part between them.
 pub(super) fn inside_quotes(text: &str) -> Option<&str> {
     ['"', '\''].into_iter().find_map(|mark| text.trim().strip_prefix(mark)?.strip_suffix(mark))
 }
@@ -147,7 +150,7 @@ pub(super) fn bare(mut text: &str) -> &str {
     text.trim()
 }
 
-/// Whether the text is a word for false, with nothing around it.
+/// Whether the text is a spelling of false, without quotation marks or spaces around it.
 pub(super) fn is_plain_false(text: &str) -> bool {
     FALSE.iter().any(|word| text.eq_ignore_ascii_case(word))
 }
@@ -161,7 +164,7 @@ pub(super) fn is_off(text: &str) -> bool {
     bare(text).is_empty() || is_plain_false(bare(text))
 }
 
-/// A boolean with its default.
+/// A boolean flag. It has the value `DEFAULT` if it isn't set.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Switch<const DEFAULT: bool = false>(Option<bool>);
 
@@ -195,7 +198,7 @@ impl FlagType for String {
     }
 }
 
-/// The items of a comma-separated list. Empty items are skipped, such as after a trailing comma.
+/// The items of a comma-separated list. Empty items are skipped, so a trailing comma is allowed.
 fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
@@ -237,7 +240,7 @@ impl FlagType for Duration {
     }
 }
 
-/// A duration within the bounds of an [`interval`].
+/// A duration that is parsed by [`interval`]: 0 means ten minutes, and the minimum is 0.1 s.
 #[derive(Clone, Copy, Debug)]
 pub struct Interval(pub Duration);
 
@@ -261,7 +264,8 @@ impl FlagType for Urls {
     }
 }
 
-/// A list of URLs that must not be empty, and therefore has a default.
+/// A list of URLs that must not be empty. If the flag isn't set, the code that reads it supplies a
+/// default.
 #[derive(Clone, Debug, Default)]
 pub struct NeededUrls(Option<Vec<String>>);
 
@@ -282,7 +286,8 @@ impl FlagType for NeededUrls {
     }
 }
 
-/// Parses `--initial-cluster`. The members keep the flag's order, and have no numbers yet.
+/// Parses `--initial-cluster`. The members keep the flag's order. Their `number` fields aren't
+/// assigned yet.
 impl FlagType for Vec<Entry> {
     const NAME: &'static str = "list of NAME=URL";
 
@@ -303,7 +308,8 @@ impl FlagType for Vec<Entry> {
     }
 }
 
-/// Defines an enum whose variants are chosen by these words.
+/// Defines an enum for a flag with a fixed set of values. Each variant lists the words that select
+/// it.
 macro_rules! choice {
     ($name:ident { $($variant:ident: $($word:literal)|+),* }) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -325,8 +331,8 @@ choice!(ClusterState { New: "new", Existing: "existing" });
 choice!(CompactionMode { Periodic: "periodic", Revision: "revision" });
 choice!(TlsVersion { Tls12: "TLS1.2", Tls13: "TLS1.3" });
 choice!(LogStyle { Text: "console" | "text", Json: "json" });
-// `debug` maps to `Info`, because Synod's own debug level logs every message, which etcd's users
-// don't expect.
+// `debug` maps to `Info`. Synod's own debug level logs every protocol message, which is far more
+// than etcd's users expect.
 choice!(LogLevel { Info: "debug" | "info", Warn: "warn", Error: "error" | "panic" | "fatal" });
 
 /// A list of cipher suites, by their names in Go.

@@ -40,7 +40,7 @@ impl Flags {
         names.iter().copied().find(|name| self.in_use.contains(*name))
     }
 
-    /// Completes a message about `flag` with the key and value as the user wrote them.
+    /// Returns `message`, followed by the setting for `flag` as the user wrote it.
     pub fn cite(&self, flag: &str, message: impl std::fmt::Display) -> String {
         match self.written.get(flag) {
             Some(written) => format!("{message} (from {written})"),
@@ -48,9 +48,10 @@ impl Flags {
         }
     }
 
-    /// Release 0.1.3 reads a false value with quotation marks or spaces, such as `"false"`, as
-    /// true. Fails if reading such a value as false would disable a protection, so that an upgrade
-    /// doesn't remove the protection unnoticed.
+    /// Fails if an upgrade from release 0.1.3 would silently switch off a TLS protection.
+    ///
+    /// That release reads a false value as true if it has quotation marks or spaces around it, as
+    /// in `"false"`. This release reads it as false, so the user must state which value was meant.
     fn check_protections(&self, texts: &FlagTexts) -> Result<()> {
         let has_https = self
             .listen_client_urls

@@ -1,18 +1,24 @@
-//! Access control at the peer port in etcd mode. Unless a caller (the process that connects) is a
-//! member, it gets no more access there than it would get at the client ports.
+//! Access control at the peer port in etcd mode. It keeps a process that isn't a member from
+//! getting more access there than it would get at the client ports.
 //!
-//! - A caller with a member's certificate or [key](synod_protocol::member_key) gets full access,
-//!   until that member is removed.
-//! - Without a trusted CA, a caller that claims to be one of a member's roles gets the access of
-//!   that role. This claim can be forged.
-//! - Any other caller is an *outsider*. An outsider is refused unless it could use a client port
-//!   without a certificate and without authentication.
-//! - An outsider that could do so gets full access. If no quorum answers to confirm that
-//!   authentication is disabled, it gets only the access of an unauthenticated client.
+//! In this file, a *caller* is the process that connects. A member's
+//! [key](synod_protocol::member_key) is a secret in its data directory. This member *confirms* a
+//! caller's key by asking the key's owner for the key's digest, at the owner's URL in the member
+//! list. A caller's access depends on what it presents:
 //!
-//! Members of earlier releases have no keys. Below cluster version 5, a cluster with several
-//! members therefore admits every caller. Open connections are reviewed once a second, and are
-//! closed if the reason for their access has ended.
+//! - A caller with a member's certificate or key gets full access, until that member is removed.
+//! - If no trusted CA is configured, a caller may claim to be a member's acceptor, proposer or
+//!   learner. It gets the access of that role. Such a claim can be forged.
+//! - Any other caller is an *outsider*. An outsider gets full access if it could also use a client
+//!   port with neither a certificate nor authentication. Otherwise, it is refused.
+//! - Only a quorum can confirm that authentication is disabled. If no quorum answers, an outsider
+//!   that could reach such a client port is treated as an unauthenticated client.
+//!
+//! Members of earlier releases have no keys, and a cluster may include them until its version is
+//! raised to 5. Until then, a cluster with several members admits every caller.
+//!
+//! Open connections are reviewed once a second, and are closed if their access isn't justified any
+//! more.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -44,8 +50,8 @@ use crate::wait::ACCEPTOR_TIMEOUT;
 
 /// Time between two reviews of the open connections.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an outsider's handshake waits for a quorum. This is short, because `synod status` must
-/// work without a quorum.
+/// How long an outsider's handshake waits for a quorum to say whether authentication is enabled.
+/// This is short, because `synod status` must be able to connect when there is no quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(300);
 
 const HAS_NO_KEY: &str =
@@ -56,18 +62,17 @@ const UNCONFIRMED: &str = "its key's member isn't known, or doesn't confirm that
 /// The basis on which a caller's access was determined.
 #[derive(Clone, Debug)]
 enum Reason {
-    /// The caller represents the members with these roles, by its certificate or by its own claim.
+    /// The caller's certificate, or its own claim, identifies it as one of these roles.
     Member(Vec<NodeId>),
     /// The caller has presented this member key.
     Key(MemberKey),
-    /// The caller isn't a known member. It has the access that any process at its address would
-    /// get.
+    /// The caller isn't a known member. It has this access, like any other process at its address.
     Outsider(Access),
 }
 
 /// The access control at one member's peer port.
 pub(super) struct PeerGate {
-    /// The member's home, as it was when the roles started.
+    /// The member's directory and its saved state, as they were when the roles started.
     home: Home,
     cluster: ScopedCluster,
     registry: Arc<Registry>,
@@ -78,12 +83,14 @@ pub(super) struct PeerGate {
     open_ports: Vec<String>,
     /// The digests of the members' confirmed keys, by member number.
     digests: Mutex<BTreeMap<u16, String>>,
-    /// The open connections whose access may end, with the basis of each one's access.
+    /// The open connections that must be reviewed, each with the basis of its access.
     admitted: Mutex<Vec<(Caller, Reason)>>,
-    /// The keys that members' roles have presented, and that aren't confirmed yet.
+    /// The keys that other members' roles have presented, and that aren't confirmed yet. They are
+    /// indexed by member number.
     shown_keys: Mutex<BTreeMap<u16, MemberKey>>,
     has_shown_keys: Notify,
-    /// The URLs to which members with confirmed keys report that they have moved.
+    /// The new URLs of members that report that they have moved, by member number. Only reports
+    /// with a confirmed key are stored.
     moves: Mutex<BTreeMap<u16, String>>,
 }
 
@@ -112,8 +119,8 @@ impl PeerGate {
         }
     }
 
-    /// The digests of the current members' keys. They are saved in the member record, so that a
-    /// member's key is still recognized while that member is down.
+    /// The digests of the current members' keys. They are saved in `member.json`, so that a key is
+    /// still recognized after a restart, even if its owner is down and can't confirm it.
     pub(super) fn digests(&self) -> BTreeMap<u16, String> {
         let list = self.registry.list();
         let mut digests = lock(&self.digests);
@@ -121,8 +128,8 @@ impl PeerGate {
         digests.clone()
     }
 
-    /// The digest of a key. It also covers the cluster's ID, because a member of another cluster
-    /// may have taken a dead member's address.
+    /// The digest of a key. The hash includes the cluster's ID. Otherwise, a member of another
+    /// cluster that has taken a dead member's address could get its own key confirmed.
     fn digest(&self, key: MemberKey) -> String {
         let text = format!("{} {}", self.home.record.known.list.cluster_id, key.text());
         Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
@@ -137,10 +144,12 @@ impl PeerGate {
         Some(with_timeout(ACCEPTOR_TIMEOUT, facts_at(&self.cluster, address, None)).await.ok()??.key_digest)
     }
 
-    /// Whether this member answers at its listed `address`. Behind a NAT, only other members may be
-    /// able to reach that address, so the other voters are asked to try it too. A voter of an
-    /// earlier release can't do that. Its reply counts as success if `is_advertised`, which means
-    /// that the address is in this member's flags.
+    /// Whether this member can be reached at `address`, which is its address in the member list.
+    ///
+    /// Behind a NAT, a member may be unable to connect to its own address, so it also asks the
+    /// other voters to try. A voter of an earlier release answers without trying. That answer
+    /// counts as success only if `is_advertised`, which means that this member's flags have
+    /// `address` too.
     pub(super) async fn answers_at(&self, address: &str, is_advertised: bool) -> bool {
         let number = self.home.record.number;
         let expected = &Some((address.to_string(), self.own_digest()));
@@ -164,9 +173,11 @@ impl PeerGate {
         join_all(Vec::from_iter(notifications)).await;
     }
 
-    /// Verifies the reported moves, and forgets those that fail. Returns the new URL of each member
-    /// whose key digest is found at that URL, and not at its listed URL. With peer certificates,
-    /// the answer also authenticates the host.
+    /// Verifies the moves that members have reported, and forgets those that fail. Returns the new
+    /// URLs, by member number.
+    ///
+    /// A move is verified if the member's key digest is found at the new URL, and not at the listed
+    /// URL. With peer certificates, TLS also authenticates the host at the new URL.
     pub(super) async fn verify_moves(&self) -> BTreeMap<u16, String> {
         let list = self.registry.list();
         let digests = self.digests();
@@ -186,8 +197,9 @@ impl PeerGate {
         verified
     }
 
-    /// Confirms the keys that members have presented. This happens promptly, because a key can be
-    /// confirmed only while its member's listed URL is correct.
+    /// Confirms each key as soon as a member's role has presented it. Confirming it on first use
+    /// could be too late, because a key can be confirmed only while its owner's listed URL is
+    /// correct.
     pub(super) async fn confirm_shown_keys(&self) -> Infallible {
         loop {
             self.has_shown_keys.notified().await;
@@ -196,8 +208,8 @@ impl PeerGate {
         }
     }
 
-    /// The member that has this role. If the registry doesn't know the member, this server's own
-    /// roles are asked, because they may have just learned of it.
+    /// The member that has this role. If the cached member list has no such member, the list is
+    /// first refreshed from this server's own roles, which may have a newer roster.
     async fn member_with(&self, role: NodeId) -> Option<Entry> {
         if self.registry.list().with_role(role).is_none() {
             self.registry.ask_own_roles().await;
@@ -210,13 +222,13 @@ impl PeerGate {
         lock(&self.digests).get(&key.number) == Some(&self.digest(key))
     }
 
-    /// Whether `key` belongs to its member. An unknown key is compared with the digest that the
-    /// member reports at its listed address. Fails if that member doesn't answer, or isn't known
-    /// yet.
+    /// Whether `key` really belongs to the member whose number it contains. If the key isn't
+    /// confirmed yet, asks that member for its digest. Fails if the answer is unknown, because the
+    /// member doesn't answer or may have joined only recently.
     async fn confirm(&self, key: MemberKey) -> Result<bool, ()> {
         let Some(member) = self.member_with(AcceptorId(key.number).into()).await else {
-            // Numbers aren't reused, so a number above the last known one may belong to a new
-            // member.
+            // Member numbers only increase. So a number above the last known one may belong to a
+            // new member, and any other number belongs to a removed member.
             return if key.number > self.registry.list().last_number { Err(()) } else { Ok(false) };
         };
 
@@ -231,8 +243,8 @@ impl PeerGate {
         Ok(true)
     }
 
-    /// Whether members of an earlier release, which have no keys, may connect. The cluster version
-    /// is read from the roles' files, so this works before the roles run.
+    /// Whether the cluster may still have members of an earlier release, which have no keys. The
+    /// cluster version is read from the roles' files, so this works before the roles run.
     fn awaits_upgrade(&self) -> bool {
         let recorded = |(node, _)| recorded_cluster_version(&self.home.directory_of(node)).ok().flatten();
         let version = self.home.record.own().roles().into_iter().filter_map(recorded).max();
@@ -240,8 +252,9 @@ impl PeerGate {
             && version.map_or(self.home.is_legacy, |it| it < ClusterVersion::V5)
     }
 
-    /// Whether the cluster is still being formed. Only the empty acceptor runs then, and the other
-    /// initial members must be able to query it.
+    /// Whether the cluster is still being formed. Outsiders are admitted during that time, because
+    /// the other initial members must be able to query this member. Only its empty acceptor is
+    /// running.
     fn is_forming(&self) -> bool {
         let known = self.registry.known();
         let is_bound = self.cluster.scope().affiliation().is_some_and(|own| own.id().is_some());
@@ -276,8 +289,9 @@ impl PeerGate {
             return None;
         }
 
-        // A role needs no key to connect. But its member's key is confirmed in advance, because the
-        // member will need it if its URL is later changed to a wrong one.
+        // A role needs no key to connect, but have its key confirmed in the background anyway. If
+        // its member's URL is later changed to a wrong one, that member needs a confirmed key to
+        // report where it really runs.
         if let Some(key) = evidence.key.filter(|key| !self.is_known(*key))
             && self.registry.list().with_role(*from).is_some_and(|member| member.number == key.number)
         {
@@ -291,8 +305,8 @@ impl PeerGate {
         if !matches!(from, NodeId::Client(_)) && self.member_with(*from).await.is_some() {
             return Some(Reason::Member(vec![*from]));
         }
-        // An unknown proposer is admitted, because its connection informs this member's roles of a
-        // reconfiguration or recovery that they have missed.
+        // Admit even an unknown proposer. This member's roles may have missed a reconfiguration or
+        // a recovery, and learn of it from that proposer's connection.
         if let NodeId::Proposer(_) = from {
             return None;
         }
@@ -303,12 +317,14 @@ impl PeerGate {
         }
 
         let access = self.access_of_outsider(caller).await;
-        // If the key couldn't be checked, the caller may be a member's gateway. It must retry,
-        // rather than serve its users with reduced access.
+        // If the key couldn't be checked, the caller may be a member's gateway. Refuse it for now,
+        // so that it retries. With reduced access, it would go on to serve its users with that
+        // access.
         if confirmed.is_err() && access != Access::Full {
-            // A non-voter makes an exception, because all members that it knows may have left. No
-            // gateway depends on a non-voter, and its acceptor is empty until one of the new
-            // members prepares that acceptor for promotion.
+            // Exception: a non-voting member that finds no quorum admits the caller. All members
+            // that it knows may have left, so the caller may be a new member that wants to promote
+            // it. This does no harm. No gateway depends on a non-voter. And full access is granted
+            // only to the acceptor, which stays empty until it is prepared for the promotion.
             if access == Access::Anonymous && self.registry.own().is_some_and(|own| !own.is_admitted) {
                 return Some(Reason::Outsider(if let NodeId::Acceptor(_) = to {
                     Access::Full
@@ -332,15 +348,16 @@ impl PeerGate {
                 roles.iter().any(|role| list.with_role(*role).is_some())
             }
             Reason::Key(key) => self.registry.list().by_number(key.number).is_some() && self.is_known(*key),
-            // An outage, in which outsiders get anonymous access, closes no connection. After an
-            // outage, an anonymous caller is disconnected, so that it reconnects with full access.
+            // While there is no quorum, outsiders would get only `Anonymous` access, but their open
+            // connections are kept. When the quorum returns, a caller with `Anonymous` access is
+            // disconnected, so that it can reconnect with full access.
             Reason::Outsider(granted) => {
                 [granted, &Access::Anonymous].contains(&&self.access_of_outsider(caller).await)
             }
         }
     }
 
-    /// Closes the connections whose basis for access has ended.
+    /// Closes the connections whose access isn't justified any more.
     pub(super) async fn close_outdated(&self) {
         lock(&self.admitted).retain(|(caller, _)| caller.evidence.is_connected());
         let admitted = lock(&self.admitted).clone();
@@ -416,8 +433,8 @@ impl Gate for PeerGate {
     }
 }
 
-/// Whether a caller that has connected from `address` to the local address `dialed` could also
-/// connect to one of these `ports`.
+/// Whether a caller could also connect to one of the listening addresses in `ports`. The caller's
+/// IP address is `address`, and it has reached this host at the IP address `dialed`.
 fn reaches(ports: &[String], address: IpAddr, dialed: IpAddr) -> bool {
     let is_on_host = address.to_canonical().is_loopback() || address == dialed;
     ports.iter().any(|port| {

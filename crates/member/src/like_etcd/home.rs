@@ -29,8 +29,8 @@ pub(crate) const RECORD_FILE: &str = "member.json";
 pub(crate) const CLUSTER_FILE: &str = "cluster.toml";
 /// The version of the record's format.
 const FORMAT: u32 = 1;
-/// A file in `member` that keeps etcd from starting there, because etcd needs a directory with this
-/// name.
+/// The name of a regular file in `member` that keeps etcd from starting on Synod's data. etcd needs
+/// a directory with this name, and can't create it while the file exists.
 pub(crate) const GUARD_FILE: &str = "snap";
 const GUARD_TEXT: &str =
     "This data directory is Synod's. This file keeps etcd from starting here with an empty store.\n";
@@ -40,42 +40,44 @@ const GUARD_TEXT: &str =
 #[serde(default)]
 pub(crate) struct Record {
     format: u32,
-    /// The member's number in the list.
+    /// This member's number in the member list, such as 2 for the roles a2, p2 and l2.
     pub(crate) number: u16,
     pub(crate) known: Known,
     /// The value size limit with which the cluster was formed, in bytes.
     pub(crate) value_bytes: u64,
-    /// The formation ID, which is a hash of the initial member list and the initial state. All
-    /// initial members must agree on it. It is 0 for a member that joined later.
+    /// The formation ID, which is a hash of the initial member list and the initial data. The
+    /// cluster forms only if all initial members compute the same ID. It is 0 for a member that
+    /// joined later.
     pub(crate) formation: u64,
-    /// Identifies the snapshot or state from which the cluster is loaded, if any.
+    /// Identifies the snapshot or old data with which the new cluster is filled ("loaded"). `None`
+    /// if the cluster starts empty.
     pub(crate) source: Option<String>,
-    /// The earlier clusters whose members stop when they contact the cluster that is being loaded.
+    /// The earlier clusters that this cluster replaces. Their members stop when they contact it.
     #[serde(skip_serializing_if = "Predecessors::is_empty")]
     pub(crate) predecessors: Predecessors,
-    /// The cluster whose snapshot is being loaded, followed by the cluster from which that one was
-    /// loaded.
+    /// Where the snapshot came from: first the cluster of which it was taken, and then any cluster
+    /// from which that one was restored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) sources: Vec<ClusterId>,
     #[serde(flatten)]
     pub(crate) stage: Stage,
-    /// The highest slot that this member may have served before its own disks had it.
-    /// `--force-new-cluster` uses this to warn of lost writes.
+    /// The highest slot that this member may have served to clients while its own disks didn't have
+    /// that slot yet. If `--force-new-cluster` recovers fewer slots, it warns that writes are lost.
     pub(crate) served: Slot,
-    /// Whether the last start had `--force-new-cluster`. If the flag stays set, it doesn't drop the
-    /// other members a second time.
+    /// Whether the last start had `--force-new-cluster`. This keeps a flag that stays set from
+    /// dropping the other members a second time.
     pub(crate) was_forced: bool,
-    /// The last value of `--quota-backend-bytes` that this member has applied, or didn't need to
-    /// apply.
+    /// The last value of `--quota-backend-bytes` that this member has handled. If the flag has a
+    /// different value at a start, the member sets the cluster's quota to that value.
     pub(crate) quota_bytes: u64,
-    /// The digests of the other members' keys, by member number.
+    /// The digests of the secret keys with which the other members authenticate, by member number.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) key_digests: BTreeMap<u16, String>,
 }
 
-/// The optional checksum in the record's file. It is the hash of the file with this field left
-/// empty, so it also covers fields that later releases add. Releases before 0.1.5 ignore and drop
-/// it.
+/// The optional checksum in the record's file. It is the hash of the file's text with an empty
+/// `checksum` field. Because it covers the whole text, it also covers fields that later releases
+/// add. Releases before 0.1.5 ignore the checksum, and drop it when they rewrite the file.
 #[derive(Deserialize)]
 struct Checksum {
     checksum: Option<String>,
@@ -85,7 +87,7 @@ fn checksum_of(text: &str) -> String {
     format!("{:016x}", xxh3_64(text.as_bytes()))
 }
 
-/// Whether the contents of a record's file are valid JSON, with a correct checksum or without any.
+/// Whether a record's file is valid JSON, and its checksum is either correct or absent.
 fn is_intact(file: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(file) else { return false };
     serde_json::from_str(text).is_ok_and(|Checksum { checksum }| {
@@ -101,8 +103,8 @@ pub(crate) enum Stage {
     Begun,
     /// The cluster has been completely loaded from its source.
     Loaded,
-    /// The member was about to form a cluster, but found the other members running one without its
-    /// disk.
+    /// The member was about to form a cluster, but found that the other members already run one,
+    /// whose roster doesn't have this member's disk.
     LeftOut,
     /// The directory has turned out to be a copy from before the cluster grew.
     Outdated,
@@ -153,8 +155,8 @@ pub(crate) fn without_record(what: String) -> Failure {
 }
 
 impl Record {
-    /// Creates the record of a member of an existing cluster. The member's quota flag counts as
-    /// applied, so the cluster keeps its quota.
+    /// Creates the record of a member of an existing cluster. The member's `--quota-backend-bytes`
+    /// is recorded as already handled, so that joining doesn't change the cluster's quota.
     pub(crate) fn in_cluster(config: &MemberConfig, number: u16, known: Known, value_bytes: u64) -> Record {
         Record {
             format: FORMAT,
@@ -216,7 +218,7 @@ impl Record {
         self.known.list.by_number(self.number).expect("a record's list has its member")
     }
 
-    /// Whether this member formed its cluster from flags alone, without loading any state.
+    /// Whether this member helped to form its cluster, and that cluster started empty.
     pub(crate) fn is_unattended(&self) -> bool {
         self.formation != 0 && self.source.is_none()
     }
@@ -233,8 +235,8 @@ pub(crate) struct Home {
     pub(crate) record: Record,
     /// Whether the directory was created by release 0.1.1.
     pub(crate) is_legacy: bool,
-    /// The address at which programs on this host reach a sole voter, whose advertised URL may not
-    /// work.
+    /// The address at which programs on this host reach the member, if it is the cluster's only
+    /// voter. Such a member's advertised URL may not work, because no peer needs it.
     pub(crate) local_address: Option<String>,
 }
 
@@ -254,14 +256,15 @@ impl Home {
         self.path.join(node.to_string())
     }
 
-    /// Reads the member's key, or generates and saves a new one.
+    /// Reads the secret key with which this member authenticates at peer ports. If it has none,
+    /// generates and saves a new one.
     pub(crate) fn key(&self) -> MemberKey {
         let path = self.path.join(MemberKey::FILE);
         let number = self.record.number;
         let key = MemberKey::read(&path).filter(|key| key.number == number);
         let key = key.unwrap_or_else(|| MemberKey { number, secret: host::random() });
 
-        // A full disk must not prevent the start.
+        // Only warn if the write fails, because a full disk must not prevent the start.
         if let Err(error) = write_private(&path, &key.text()) {
             warn!(
                 "until the next start, this member's cluster file gives the `synod` command no rights: {error:#}"
@@ -276,8 +279,8 @@ impl Home {
     }
 
     pub(crate) fn save_record(&self) -> Result<()> {
-        // An earlier release may have written the same record with different text. If rewriting it
-        // fails, for example on a full disk, the existing file is good enough.
+        // The file may already have this record in different text, if an earlier release wrote it.
+        // The rewrite isn't essential then, so ignore its failure, for example on a full disk.
         let is_saved = Record::read(&self.path).is_ok_and(|saved| saved.as_ref() == Some(&self.record));
         let written = write_private(&self.path.join(RECORD_FILE), &self.record.text()?);
         if is_saved { Ok(()) } else { written }
@@ -306,8 +309,8 @@ impl Home {
         write_private(&self.path.join(CLUSTER_FILE), &self.cluster_text(security)?)
     }
 
-    /// Builds the cluster configuration and settings, with the voters as members. Until this member
-    /// is admitted, it is included as an observer.
+    /// Builds the cluster configuration and the settings. The configuration lists the roles of all
+    /// voting members. If this member doesn't vote yet, its learner is listed as an observer.
     pub(super) fn cluster(
         &self,
         config: &MemberConfig,
@@ -355,7 +358,8 @@ impl Home {
 
 /// Creates the guard file in the directory `member`, so that etcd refuses to start on it.
 pub(crate) fn keep_etcd_out(member: &Path) -> Result<()> {
-    // A script may have created etcd's empty directories in advance.
+    // A script may have created etcd's empty `snap` directory in advance. Remove it, so that the
+    // guard file can take its name.
     let _ = fs::remove_dir(member.join(GUARD_FILE));
     write_private(&member.join(GUARD_FILE), GUARD_TEXT)
 }

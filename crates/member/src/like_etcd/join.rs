@@ -37,8 +37,8 @@ pub(super) struct Seeds {
 }
 
 impl Seeds {
-    /// Reads the seeds from the flags. The certificates for connecting to them are installed in the
-    /// home at `path`.
+    /// Reads the seeds from the flags. Also writes the certificates for connecting to them into the
+    /// member's directory at `path`.
     pub(super) fn of(config: &MemberConfig, path: &Path) -> Result<Seeds> {
         let home = Home::new(path.into(), Record::of_flags(config)?);
         let Record { known, number, .. } = &home.record;
@@ -61,8 +61,8 @@ impl Seeds {
         Ok(seeds)
     }
 
-    /// Returns the address of a seed that answered, and the newest member list of its cluster. A
-    /// seed whose list is `expected` is preferred.
+    /// Returns the address of a seed that answered, and the newest member list of its cluster. If
+    /// seeds report different lists, one that passes the test `expected` is preferred.
     pub(super) async fn ask(&self, expected: impl Fn(&MemberList) -> bool) -> Result<(String, Report), Wait> {
         let reply = first_report(&self.file, &self.members, expected).await;
         let (seed, reported) = reply.map_err(|why| Wait::SilentSeeds(format!("{why:#}")))?;
@@ -80,7 +80,8 @@ impl Seeds {
             return Ok(facts.value_bytes);
         }
 
-        // An earlier release reports the limit only to a client with an operator's access.
+        // A seed of an earlier release doesn't include the limit in its handshake. It reports the
+        // limit only to a client with an operator's access, so ask it as such a client.
         let cluster =
             synod_link::describe_cluster(seed, &self.file.protection, ClientId(host::random()), TIMEOUT)
                 .await;
@@ -90,8 +91,8 @@ impl Seeds {
     }
 }
 
-/// Updates a non-voting member's list from the members in `--initial-cluster`. A non-voter isn't
-/// notified of membership changes, so all members that it knows may have left.
+/// Updates a non-voting member's list from the seeds. A non-voter isn't notified of membership
+/// changes, so all members in its saved list may have left, and can't be asked.
 pub(super) async fn update_list(config: &MemberConfig, home: &mut Home) {
     let Record { known, number, .. } = home.record.clone();
     if !home.record.own().is_admitted
@@ -106,15 +107,18 @@ pub(super) async fn update_list(config: &MemberConfig, home: &mut Home) {
     }
 }
 
-/// Queries `members` concurrently, and returns the address and the cluster of the first that
-/// answers. An answer whose list isn't `expected` is delayed, because it may come from an unrelated
-/// cluster that has taken a dead member's address (S13).
+/// Queries `members` concurrently. Returns the address of the first that answers, and the cluster
+/// that it reports.
+///
+/// An answer whose member list fails the test `expected` is held back briefly, so that a better
+/// answer can win. It may come from an unrelated cluster that has taken a dead member's address.
 pub(super) async fn first_report(
     file: &Cluster,
     members: &[Entry],
     expected: impl Fn(&MemberList) -> bool,
 ) -> Result<(String, Members)> {
-    // A member of release 0.1.1 doesn't listen at its peer URL.
+    // A member of release 0.1.1 doesn't listen at its peer URL, but at loopback addresses that are
+    // derived from it. Try its acceptor's address too.
     let urls = members.iter().map(|member| &member.peer_urls[0]);
     let earlier =
         urls.clone().filter(|url| is_loopback(address(url))).map(|url| legacy::addresses(url)[0].clone());
@@ -142,13 +146,15 @@ pub(super) async fn settle(
     Report { known, has_quorum, is_running_elsewhere }
 }
 
-/// Whether an acceptor of the cluster already answers at the address of the voter with `own_urls`.
+/// Whether another process already runs as the voter with the peer URLs `own_urls`. That is the
+/// case if an acceptor of the cluster answers at the voter's listed address.
 async fn is_running_elsewhere(file: &Cluster, known: &Known, own_urls: &[String]) -> bool {
     let Some(own) = known.list.at(own_urls).find(|member| member.is_admitted) else { return false };
     let [(acceptor, address), ..] = own.roles();
 
-    // A copy of a member has the same flags as the original. The query must use the network,
-    // because an in-process connection would always reach this process's own acceptor.
+    // This process may be a copy of that member, with the same flags and so the same address. Force
+    // the query over the network. An in-process connection would always reach this process's own
+    // acceptor, and never the original.
     let listed = ScopedCluster::any(file).with_node(acceptor, &address);
     let query = listed.form(AcceptorId(own.number), FormStep::Query, TIMEOUT);
     let reply = synod_link::over_network(query).await;

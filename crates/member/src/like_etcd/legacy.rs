@@ -17,13 +17,13 @@ use super::plan::{self, port};
 use crate::member_list::{Entry, Known, MemberList, stable_id};
 use crate::syntax::{host, socket_path};
 
-/// Marks a directory whose cluster may not be formed yet.
+/// The name of a file whose presence means that the directory's cluster may not be formed yet.
 pub(super) const FORMING_FILE: &str = "forming";
 
 /// Where a member's acceptor, proposer and learner listen.
 type Addresses = [String; 3];
 
-/// The role addresses of a member whose peer URL has this port on 127.0.0.1.
+/// The role addresses of a member whose peer URL is 127.0.0.1 with this port.
 fn at_port(port: &str) -> Addresses {
     [1, 2, 3].map(|host| format!("127.0.0.{host}:{port}"))
 }
@@ -40,16 +40,16 @@ pub(super) fn addresses(url: &str) -> Addresses {
     }
 }
 
-/// The index in `list` of the member with this peer URL. An earlier release derived the addresses
-/// from the port alone, so that form is tried too.
+/// The index in `list` of the member with this peer URL. The member is found by its role addresses.
+/// An earlier release derived those from the port alone, so that form is tried too.
 fn position(list: &MemberList, url: &str) -> Option<usize> {
     let find =
         |wanted: Addresses| list.members.iter().position(|member| member.separate.as_ref() == Some(&wanted));
     find(addresses(url)).or_else(|| find(at_port(port(url))))
 }
 
-/// Opens a directory of release 0.1.1. Until the member list is replicated, the members' names and
-/// URLs come from `--initial-cluster`.
+/// Opens a directory of release 0.1.1. That release doesn't store the members' names and URLs in
+/// the cluster. Until they are stored there, they come from `--initial-cluster`.
 pub(super) fn open(config: &MemberConfig, path: &Path) -> Result<Home> {
     let mut record = Record::read(path)?.map_or_else(|| first_record(config, path), Ok)?;
 
@@ -84,7 +84,8 @@ pub(super) fn open(config: &MemberConfig, path: &Path) -> Result<Home> {
     Ok(Home { is_legacy: true, ..Home::new(path.into(), record) })
 }
 
-/// Builds a member record from the cluster file, for a directory that has no record yet.
+/// Builds the contents of `member.json` from the cluster file, for a directory that has no
+/// `member.json` yet.
 fn first_record(config: &MemberConfig, path: &Path) -> Result<Record> {
     let cluster = Cluster::read(path.join(CLUSTER_FILE))?;
     let roles = cluster.acceptors.values().zip(cluster.proposers.values()).zip(cluster.learners.values());

@@ -2,10 +2,14 @@
 //! snapshot that `etcdutl` has restored. With `--force-new-cluster`, it comes from the member's own
 //! data, as in `synod admin recover`.
 //!
-//! During the load, the roles run in `member.loading`, without a gateway. The members form a
-//! cluster only if their snapshots have the same content, and the first member in the list loads
-//! it. Each member then replaces its old directory with the new one. Until then, the old data is
-//! unchanged, and a restart resumes the load.
+//! During the load, the roles run without a gateway, in a new directory (a *home*) called
+//! `member.loading`. The steps are:
+//!
+//! 1. The members form a cluster. This succeeds only if their snapshots have the same content.
+//! 2. The first member in the list writes that content into the cluster.
+//! 3. Each member replaces its old directory with the new one.
+//!
+//! Until step 3, the old data is unchanged, and a restart resumes the load.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -40,7 +44,7 @@ use crate::wait::{Wait, Waiting};
 
 /// How long the member's own learner may take to reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time between two notifications of the service manager.
+/// Time between two messages that tell the service manager that the member is still starting.
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The source from which the new cluster is loaded.
@@ -51,7 +55,8 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// The old cluster, whose members must stop when they contact the new one.
+    /// The cluster that `--force-new-cluster` replaces. Its members must stop when they contact the
+    /// new cluster.
     pub(super) fn replaces(&self) -> Option<ClusterId> {
         if let Source::OwnState(old) = self { old.record.known.cluster } else { None }
     }
@@ -107,8 +112,11 @@ async fn wait_until_unlocked(directory: &Path) {
     }
 }
 
-/// The members of a restored cluster, and this member's number. As in etcd, they are the members
-/// that `etcdutl` wrote. The flags are used instead only if `etcdutl` was run with its defaults.
+/// The members of a restored cluster, and this member's number.
+///
+/// As in etcd, the members are those that `etcdutl` wrote. But if `etcdutl` ran without member
+/// flags, it wrote only its default member. A new cluster then uses `--initial-cluster` instead, if
+/// that lists several members.
 pub(super) fn restored_members(
     config: &MemberConfig,
     restored: &RestoredMember,
@@ -125,9 +133,10 @@ pub(super) fn restored_members(
     plan::founders(restored.cluster_id, members, restored.member_id)
 }
 
-/// Verifies a snapshot. Returns the hash of its keys, leases, users and revision, and the clusters
-/// from which it descends. The file itself isn't hashed, because two members' files differ in other
-/// ways.
+/// Verifies a snapshot. Returns a hash of its content, and the clusters from which it descends.
+///
+/// The hash covers the keys, leases, users and revision. A hash of the whole file wouldn't work,
+/// because two members' files can differ even if they have the same content.
 fn examine_snapshot(database: &Path, value_bytes: u64) -> Result<(u128, Vec<ClusterId>)> {
     let mut reader = Reader::open(database)?;
     let mut hash = 0;
@@ -148,8 +157,9 @@ fn examine_snapshot(database: &Path, value_bytes: u64) -> Result<(u128, Vec<Clus
     Ok((wire::hash_of(&(hash, verified.summary.revision)), sources))
 }
 
-/// Recovers the state in the home `old`, including its acceptor's later votes, and saves it in the
-/// directory `path`. Returns the record of a new cluster that has only this member.
+/// Recovers the state in the home `old`, and saves it in the directory `path`. The state includes
+/// the acceptor's votes after the learner's last checkpoint. Returns the member record
+/// (`member.json`) for a new cluster that has only this member.
 async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Record> {
     wait_until_closed(old).await;
     let own = old.record.own();
@@ -160,8 +170,8 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
     let (acceptors, proposers, learners) = Default::default();
     let without_members = Cluster { acceptors, proposers, learners, observers: BTreeMap::new(), ..file };
     let mut paths = Vec::from(own.roles().map(|(node, _)| old.directory_of(node)));
-    // If an automatic disk replacement was interrupted, the newest votes are in the directory that
-    // it set aside.
+    // An automatic disk replacement (`heal_after`) renames the acceptor's corrupt directory. If the
+    // replacement was interrupted, the newest votes are in that renamed directory, so read it too.
     paths.extend(AcceptorDirectory(paths[0].clone()).last_corrupt().map(|copy| copy.path));
     paths.retain(|path| path.exists());
 
@@ -187,7 +197,9 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
     }
 
     let mut predecessors = rescue.predecessors().clone();
-    // The new disk's ID also identifies the old cluster, but that disk may be replaced one day.
+    // Record the old cluster as a predecessor, so that its members recognize the new cluster and
+    // stop. They could also recognize it by the ID of the new acceptor's disk, but that disk may be
+    // replaced one day.
     old.record.known.cluster.inspect(|old| predecessors.push(DiskId::succeeding(*old, 0)));
     make_directory(path)?;
     rescue.save(&path.join(RESCUE_FILE))?;

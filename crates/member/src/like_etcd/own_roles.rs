@@ -1,7 +1,9 @@
 //! Checks how much of the log a member's own acceptor and learner have on disk.
 //!
-//! A member's gateway may answer from any learner, and its learner answers from memory. A member
-//! can therefore serve writes that `--force-new-cluster` wouldn't find on its disks.
+//! A member can serve writes that aren't on its own disks: its gateway may answer from another
+//! member's learner, and its own learner answers from memory. `--force-new-cluster` reads only this
+//! member's disks, and would lose such writes. These checks let a member delay its readiness until
+//! its disks have caught up, and let it record when they lag.
 
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use tokio::time::sleep;
 /// How long a healthy acceptor may lag behind the quorum.
 const USUAL_LAG: Duration = Duration::from_millis(100);
 
-/// The roles of the member with this number.
+/// Access to the status of this member's roles. `number` is their ID, such as 2 for a2 and l2.
 pub(crate) struct OwnRoles<'a> {
     pub(crate) probes: &'a Probes,
     pub(crate) number: u16,
@@ -30,8 +32,9 @@ impl OwnRoles<'_> {
         if let Status::Learner(status) = report.status { Some(status) } else { None }
     }
 
-    /// The reason why this voter isn't ready yet, if any: it is unhealthy, or its disks lack slots
-    /// up to `slot`. `slot` is the cluster's position when the member started.
+    /// The reason why this voting member isn't ready yet, if there is one. The member is ready when
+    /// it is healthy, and its disks have all slots up to `slot`. `slot` is the log position that
+    /// the cluster had reached when the member started.
     pub(crate) async fn why_unready(&self, slot: Slot) -> Option<String> {
         let condition = self.probes.condition().await;
         if let Some(defect) = condition.defects().into_iter().next() {
@@ -47,9 +50,12 @@ impl OwnRoles<'_> {
         (!has_all).then(|| format!("its disks catch up with slot {slot}"))
     }
 
-    /// The last slot known to be chosen, if neither the learner's checkpoint nor the acceptor's
-    /// votes reach it. A recovery can detect any other gap by itself, but couldn't know that this
-    /// slot exists.
+    /// Returns the last slot that the learner knows to be chosen, if this member's disks have no
+    /// trace of it. That is the case if both the learner's checkpoint and the acceptor's votes end
+    /// earlier.
+    ///
+    /// The member saves this slot, because a recovery from its disks couldn't otherwise tell that
+    /// the end of the log is missing. A recovery can detect any other gap by itself.
     pub(crate) async fn unrecorded(&self) -> Option<Slot> {
         let learner = self.learner().await?;
         let is_shown = |acceptor: Option<AcceptorStatus>| {

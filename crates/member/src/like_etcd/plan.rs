@@ -12,8 +12,8 @@ use super::flags::Flags;
 use crate::member_list::{Entry, MemberList};
 use crate::syntax::{address, host, is_connectable, socket_path};
 
-/// The range of the value size limit: from etcd's default request size (1.5 MiB) to the largest
-/// size that a cluster supports.
+/// The minimum and maximum of the limit on a value's size. The minimum is etcd's default request
+/// size, 1.5 MiB. The maximum is the largest size that a cluster supports.
 const VALUE_BYTES: (u64, u64) = (3 << 19, synod_protocol::MAX_VALUE_BYTES);
 /// etcd's default peer URL.
 pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
@@ -33,8 +33,8 @@ pub(super) fn client_urls(flags: &Flags) -> Vec<String> {
     [flags.listen_client_urls.or(DEFAULT_CLIENT_URL), flags.listen_client_http_urls.0.clone()].concat()
 }
 
-/// A client URL without TLS that other hosts can reach, if there is one. Such a URL shows that the
-/// operator trusts the network.
+/// A client URL that has no TLS and that other hosts can reach, if there is one. Such a URL is
+/// taken as a sign that the operator trusts the network, so peers may then connect without TLS too.
 pub(super) fn exposed_url(flags: &Flags) -> Option<String> {
     client_urls(flags)
         .into_iter()
@@ -51,7 +51,8 @@ pub fn peer_urls(flags: &Flags) -> Vec<String> {
 
 /// The URLs at which the member `own` listens for peers.
 pub(super) fn listen_peer_urls(flags: &Flags, own: &Entry, is_sole_voter: bool) -> Vec<String> {
-    // Without `--listen-peer-urls`, etcd listens on loopback. That is enough for a sole voter.
+    // Without `--listen-peer-urls`, a member listens at its advertised URLs. A cluster's only voter
+    // has no peers to serve, so it listens only on loopback, as etcd does by default.
     let mut default = own.peer_urls.join(",");
     if is_sole_voter && !is_loopback(address(&own.peer_urls[0])) {
         default = format!("http://127.0.0.1:{}", port(&own.peer_urls[0]).parse().unwrap_or(0_u16));
@@ -70,8 +71,8 @@ pub fn share_port(one: &str, other: &str) -> bool {
     share_interface && port(&one) == port(&other) && port(&one) != "0"
 }
 
-/// The initial members of a new cluster, and this member's number. As in etcd, the member IDs and
-/// the cluster ID are derived from the peer URLs and the token.
+/// The initial members of a new cluster, and this member's number (the 2 in a2, p2 and l2). As in
+/// etcd, the member IDs and the cluster ID are derived from the peer URLs and the token.
 pub(super) fn first_members(flags: &Flags) -> Result<(MemberList, u16)> {
     let mut members = flags.initial_cluster.clone();
     if members.is_empty() {
@@ -96,7 +97,8 @@ pub(super) fn first_members(flags: &Flags) -> Result<(MemberList, u16)> {
 /// Validates and numbers the initial members of a new cluster. Returns their list, and the number
 /// of the member whose ID is `own`.
 pub(super) fn founders(cluster_id: u64, mut members: Vec<Entry>, own: u64) -> Result<(MemberList, u16)> {
-    // Sort the members, because each member's flags may list them in a different order.
+    // Sort the members, so that all of them assign the same numbers, even if their flags list the
+    // members in different orders.
     members.sort_by(|one, other| one.name.cmp(&other.name));
 
     let mut addresses = BTreeSet::new();
@@ -121,7 +123,8 @@ pub(super) fn value_bytes(flags: &Flags) -> u64 {
     (flags.max_request_bytes.unwrap_or(0) as u64).clamp(VALUE_BYTES.0, VALUE_BYTES.1)
 }
 
-/// The address at which to listen for this URL, so that it covers the same interfaces as in etcd.
+/// The address at which to listen for this URL. It covers the same network interfaces as etcd
+/// would. `:PORT` means all interfaces.
 pub fn listen_address(raw_url: &str) -> String {
     match host(raw_url) {
         _ if socket_path(raw_url).is_some() => raw_url.into(),

@@ -1,6 +1,6 @@
-//! Implements etcd's `--quota-backend-bytes`. In etcd, each member enforces its own flag, but
-//! Synod's storage quota is a single replicated value. Members therefore publish their flags in the
-//! member list, and the quota is set to the value on which all voters agree.
+//! Implements etcd's `--quota-backend-bytes`. In etcd, each member enforces its own flag, but in
+//! Synod the whole cluster shares one storage quota. Each member therefore publishes its flag in
+//! the member list. This module sets the quota when all voting members specify the same value.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,8 @@ fn describe(bytes: u64) -> String {
     if bytes == 0 { "none".into() } else { bytes.to_string() }
 }
 
-/// The distinct quotas in the voters' flags. `None` stands for voters without the flag.
+/// The distinct values of the voters' `--quota-backend-bytes`. The set contains `None` if a voter
+/// doesn't have the flag.
 pub(super) fn named(list: &MemberList) -> BTreeSet<Option<u64>> {
     list.voters().map(|member| member.quota_bytes).collect()
 }

@@ -1,6 +1,7 @@
-//! Implements etcd's `--max-request-bytes` for a cluster that is already formed. Like the storage
-//! quota, the value size limit is replicated. Members therefore publish their flags in the member
-//! list, and the limit is raised once all voters specify the same value.
+//! Implements etcd's `--max-request-bytes` for a cluster that is already formed. In Synod, the flag
+//! sets the limit on a value's size, and the whole cluster shares one limit. Each member therefore
+//! publishes its flag in the member list. The limit is raised once all voting members specify the
+//! same value.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -37,7 +38,8 @@ pub(super) fn warn_of_flag(flags: &Flags, home: &Home) {
     }
 }
 
-/// The distinct limits that the voters request. `None` stands for voters that request no increase.
+/// The distinct limits that the voters request. The set contains `None` if a voter requests no
+/// increase.
 fn named(list: &MemberList) -> BTreeSet<Option<u64>> {
     list.voters().map(|member| member.request_bytes).collect()
 }
@@ -62,7 +64,8 @@ pub(super) async fn follow(roles: &MemberRoles) -> Infallible {
     let mut reconciled = BTreeSet::new();
     let mut has_warned = false;
     loop {
-        // Pause, because members that start together publish their flags one by one.
+        // Members that start together publish their flags one by one. Pause, so that the flags
+        // aren't compared while only some of them are published.
         sleep(POLL_INTERVAL).await;
         let named = named(&changes.borrow_and_update().list);
         if named == reconciled || named.iter().all(Option::is_none) {
@@ -80,8 +83,8 @@ pub(super) async fn follow(roles: &MemberRoles) -> Infallible {
     }
 }
 
-/// Whether this member's acceptor reports a cluster version below 6, at which the limit can't be
-/// raised.
+/// Whether this member's acceptor reports a cluster version below 6. Raising the limit requires
+/// version 6.
 async fn awaits_upgrade(roles: &MemberRoles) -> bool {
     let own = AcceptorId(roles.home.record.number).into();
     let report = async { roles.registry.file().connect(own, REQUEST_TIMEOUT).await?.versions().await };

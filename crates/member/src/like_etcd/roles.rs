@@ -1,5 +1,9 @@
 //! The running roles of a member in etcd mode. This module opens the peer ports, starts the roles,
-//! and keeps the member record up to date with the rosters that the roles learn.
+//! and saves each new member list that the roles learn.
+//!
+//! The *home* is the member's directory. The *member record* is the file `member.json` in it, which
+//! contains the saved member list. The *registry* holds the newest list in memory. A *sole voter*
+//! is a cluster's only voting member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -50,7 +54,7 @@ pub(crate) struct MemberRoles {
     pub(crate) registry: Arc<Registry>,
     pub(super) gate: Arc<PeerGate>,
     pub(crate) healer: Healer,
-    /// The home with the record that was last saved to disk.
+    /// The home, with the version of the record that was last saved to disk.
     saved: Arc<tokio::sync::Mutex<Home>>,
     started: Mutex<BTreeSet<NodeId>>,
     /// The actual URLs of the members that don't run at their listed URLs, by member number.
@@ -61,8 +65,8 @@ impl MemberRoles {
     /// Opens the peer ports, and starts the acceptor.
     pub(crate) async fn start(config: &MemberConfig, mut home: Home) -> Result<MemberRoles> {
         let number = home.record.number;
-        // A sole voter always uses the peer URLs in its flags, because no other voter has to find
-        // it.
+        // A sole voter takes its peer URLs from its flags rather than from the saved list. It can
+        // change them freely, because no other voter has to find it.
         let is_alone = home.record.is_sole_voter() && home.record.own().separate.is_none();
         let set_urls = |home: &mut Home, urls| {
             home.record.known.list.by_number_mut(number).map(|own| own.peer_urls = urls)
@@ -85,8 +89,8 @@ impl MemberRoles {
 
         security.warn_of_forgery();
 
-        // A certificate that peers would reject prevents only the first start of a member that has
-        // peers. It must not prevent a restart, because it may have worked so far.
+        // If peers would reject this member's certificate, fail only at the first start of a member
+        // that has peers. At a restart, only warn, because the certificate may have worked so far.
         match security.check_for_peers(home.record.own()) {
             Err(defect) if is_alone || home.is_formed() => warn!("{defect}"),
             checked => checked?,
@@ -94,8 +98,8 @@ impl MemberRoles {
 
         let (mut cluster, settings) = home.cluster(config, &security)?;
         cluster.set_member_key(KeySource::Own(home.key()));
-        // If the gateway loads certificates for the client ports, the roles report their expiry
-        // too.
+        // Tell the roles where the client ports' certificates are, so that they also report when
+        // those expire.
         cluster.gateway_tls = Some(home.path.join(CLIENT_TLS_DIR));
         let all_members = with_announced(&cluster, &home.record.known.list);
         security.install(&all_members)?;
@@ -149,8 +153,8 @@ impl MemberRoles {
     pub(crate) fn start_role<Id: Into<NodeId>>(&self, kind: fn(u16) -> Id) {
         let node = kind(self.home.record.number).into();
         if lock(&self.started).insert(node) {
-            // Update the list of members first. A starting role adds their acceptors to the ones
-            // that it knows.
+            // Pass the newest member list to the server first. A starting role may have an outdated
+            // roster, and uses the acceptors in that list to find the current one.
             self.admit_hosts();
             self.server.start(node, self.home.directory_of(node));
         }
@@ -160,13 +164,15 @@ impl MemberRoles {
         OwnRoles { probes: self.server.roles().probes(), number: self.home.record.number }
     }
 
-    /// Accepts peer certificates that name the hosts of the `moved` members' actual URLs.
+    /// Records the actual URLs of members that have moved, so that peer certificates for the hosts
+    /// in those URLs are accepted.
     pub(super) fn admit_moved(&self, moved: BTreeMap<u16, String>) {
         *lock(&self.moved) = moved;
         self.admit_hosts();
     }
 
-    /// Accepts peer certificates that name the hosts of the listed members, including non-voters.
+    /// Passes the newest member list to the server, which accepts a peer certificate only if it
+    /// names a member's host. The list includes non-voters.
     fn admit_hosts(&self) {
         let mut list = self.registry.list();
         for member in &mut list.members {
@@ -177,9 +183,11 @@ impl MemberRoles {
         self.server.roles().admit_hosts_of(with_announced(&self.cluster, &list));
     }
 
-    /// Applies `edit` to the member record, and saves it. Another thread does the write, because
-    /// the disk may hang. That thread holds the lock, so the write of a cancelled call can't
-    /// overwrite a later one.
+    /// Applies `edit` to the member record, and saves the record.
+    ///
+    /// Another thread does the write, because the disk may hang. If this call is cancelled, that
+    /// thread keeps running. It therefore holds the lock until it is done, so that its write can't
+    /// overwrite the result of a later call.
     pub(super) async fn update(&self, edit: impl FnOnce(&mut Record)) -> Result<()> {
         let mut saved = Arc::clone(&self.saved).lock_owned().await;
         let mut home = saved.clone();
@@ -192,8 +200,8 @@ impl MemberRoles {
         host::spawn_blocking(move || home.save(&security).map(|()| *saved = home)).await?
     }
 
-    /// Whether the record on disk is missing, or belongs to a different member or cluster than the
-    /// record that was last saved. A corrupt record doesn't count, because it is repaired instead.
+    /// Whether the record on disk has disappeared, or has been replaced by the record of another
+    /// member or cluster. A corrupt record doesn't count, because it is repaired instead.
     pub(super) async fn is_record_replaced(&self) -> bool {
         let saved = self.saved.lock().await;
         let identity = |record: &Record| (record.number, record.formation, record.known.cluster);
@@ -217,8 +225,8 @@ impl MemberRoles {
         }
     }
 
-    /// Returns the member list as soon as its roster number differs from `seen`, or after
-    /// `POLL_INTERVAL`.
+    /// Waits until the newest known roster has a number other than `seen`, but at most for
+    /// `POLL_INTERVAL`. Then returns the member list.
     pub(crate) async fn next_list(&self, seen: Option<u64>) -> Known {
         let mut changes = self.registry.subscribe();
         // After the timeout, the unchanged list is returned.
@@ -238,7 +246,8 @@ impl MemberRoles {
             let known = changes.borrow_and_update().clone();
             let Some(is_admitted) = known.list.by_number(self.home.record.number).map(|own| own.is_admitted)
             else {
-                // This member was removed. Numbers aren't reused, so no later list contains it.
+                // This member was removed, so there is nothing more to do. Its number is never
+                // reused, so no later list can contain it.
                 return std::future::pending().await;
             };
 
@@ -271,8 +280,9 @@ impl MemberRoles {
         }
     }
 
-    /// Determines the progress of the formation for this member, which prepares only its own
-    /// acceptor. Once that acceptor is open, the member adopts the acceptor's cluster.
+    /// Determines the progress of the cluster's formation, from the state of this member's own
+    /// acceptor and the replies of the other members. Once the acceptor is *open* (it has a cluster
+    /// and can vote), the formation is done, and the member adopts the acceptor's cluster.
     pub(super) async fn survey(&self) -> Founding {
         let cluster = &ScopedCluster::any(&self.cluster);
         let own = AcceptorId(self.home.record.number);
@@ -299,8 +309,9 @@ impl MemberRoles {
         };
 
         match others {
-            // Without a quorum, the error advises a recovery. The wait is therefore long enough for
-            // an election on slow disks.
+            // The others run a cluster without this member's disk. If no quorum confirms that
+            // cluster's list, the member's error advises a disaster recovery. To avoid that advice
+            // when it isn't needed, wait long enough for an election on slow disks.
             Some(members) => {
                 let own_urls = &self.home.record.own().peer_urls;
                 Founding::Without(settle(cluster, &members, own_urls, QUORUM_WAIT).await)
@@ -309,14 +320,17 @@ impl MemberRoles {
         }
     }
 
-    /// The cluster that runs at the initial members' URLs, if it lists a voter at this member's
-    /// URL. This query doesn't use member numbers, which differ if the initial members have been
-    /// replaced.
+    /// Looks for a running cluster at the initial members' URLs. Returns it if it lists a voter at
+    /// this member's URL.
+    ///
+    /// Unlike the other queries in `survey`, this one addresses members only by URL. So it also
+    /// works if the initial members were replaced by members with other numbers.
     async fn cluster_of_replacements(&self) -> Option<Members> {
         let record = &self.home.record;
         let has_own = |list: &MemberList| list.at(&record.own().peer_urls).any(|own| own.is_admitted);
         let (_, members) = first_report(&self.cluster, &record.known.list.members, has_own).await.ok()?;
-        // A cluster with its first roster may be the one that is being formed right now.
+        // Ignore a cluster that still has its first roster, because it may be the cluster that this
+        // member is forming right now.
         (members.rosters.now.number > 1 && has_own(&MemberList::of(&members.rosters.now)?)).then_some(members)
     }
 }
@@ -348,7 +362,8 @@ async fn open_ports(config: &MemberConfig, home: &Home) -> Result<Vec<RolePort>>
 
     let mut seen = BTreeSet::new();
     for url in plan::listen_peer_urls(&config.flags, own, home.record.is_sole_voter()) {
-        // Peers don't connect to Unix sockets, but the `synod` command needs a TCP port.
+        // Replace a Unix socket by any free loopback port. Peers never connect to a Unix socket,
+        // but the `synod` command needs a TCP port.
         let address =
             if socket_path(&url).is_some() { "127.0.0.1:0".into() } else { plan::listen_address(&url) };
         if seen.insert(address.clone()) {

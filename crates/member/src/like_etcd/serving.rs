@@ -1,6 +1,9 @@
-//! The last phase of a start in etcd mode. The member gets admitted to its cluster if necessary,
-//! waits until it is healthy and has caught up, opens its client ports, and publishes their URLs.
-//! Each step is retried until it succeeds.
+//! The last phase of a start in etcd mode. The member takes these steps, and retries each until it
+//! succeeds:
+//!
+//! 1. If it has just joined, it asks to be *admitted*, which makes it a voting member.
+//! 2. It waits until it is healthy and has caught up.
+//! 3. It opens its client ports, and *publishes* their URLs in the member list.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,11 +27,11 @@ use crate::member_list::{
 };
 use crate::wait::{Wait, Waiting};
 
-/// The longest time for which the client ports stay closed while the member waits for a leader.
-/// Many programs regard an open port as a sign of readiness.
+/// How long the client ports stay closed at most, while the member waits for a leader. They are
+/// kept closed because many programs regard an open port as a sign of readiness.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// Warns about flags that can't take effect with this home.
+/// Warns about flags that can't take effect with the data in the member's directory `home`.
 pub(super) fn warn_of_flags(config: &MemberConfig, home: &Home) {
     if config.forces_new_cluster() && home.record.known.list.members.len() > 1 {
         if home.is_formed() {
@@ -57,7 +60,8 @@ pub(super) async fn serve(
 ) -> Result<Infallible> {
     roles.start_role(LearnerId);
 
-    // Waiting for the roles to load also extends the service manager's startup timeout.
+    // `loaded` runs here only for its side effect: it extends the service manager's startup timeout
+    // while the roles read their data.
     let upkeep = async { tokio::join!(biased; roles.follow(), roles.server.roles().loaded()).0 };
     tokio::select! {
         biased;
@@ -81,7 +85,7 @@ async fn serve_clients(
         ..home.record.own().clone()
     };
 
-    // A member that was added as a voter requests its own admission.
+    // A member that was added without `--learner` doesn't vote yet, and requests its own admission.
     if !own.is_admitted && !own.is_learner {
         retry_change(registry, &Change::Publish(own.clone())).await;
         retry_change(registry, &Change::Admit(own.id)).await;
@@ -98,7 +102,7 @@ async fn serve_clients(
     registry.learn_from([gateway.card()].into_iter());
     let publish = Change::Publish(own);
     // Publish before accepting clients, so that the first client finds this member's URLs in the
-    // list. This is possible only if the cluster serves.
+    // list. If the cluster isn't available yet, `become_ready` publishes them later.
     let is_published =
         is_served && timeout(LEADER_WAIT, change(registry, &publish)).await.is_ok_and(|it| it.is_ok());
     if is_published {
@@ -116,7 +120,8 @@ async fn serve_clients(
                 tokio::join!(biased; follow_limits(roles), compaction.run(&client, gateway)).0
             }
             Some(_) | None => {
-                // Close the unused client, whose session would otherwise expire.
+                // Without compaction, the client isn't needed any more. Close it, rather than let
+                // its session expire.
                 let _ = client.close().await;
                 follow_limits(roles).await
             }
@@ -139,7 +144,8 @@ async fn follow_quota(roles: &MemberRoles) -> Infallible {
     let mut changes = roles.registry.subscribe();
     let mut reconciled = None;
     loop {
-        // Pause, because members that start together publish their flags one by one.
+        // Members that start together publish their flags one by one. Pause, so that the flags
+        // aren't compared while only some of them are published.
         sleep(POLL_INTERVAL).await;
         let list = changes.borrow_and_update().list.clone();
         let named = quota::named(&list);
@@ -171,9 +177,11 @@ async fn wait_until_reliable(roles: &MemberRoles, slot: Slot) {
     }
 }
 
-/// Waits until the cluster has a leader and answers a linearizable read, and until this member is
-/// healthy and has caught up. Also sets the quota, if this member's flag has changed or all voters
-/// agree on it.
+/// Waits until the cluster has a leader and answers a linearizable read. Then waits until this
+/// member is healthy and has caught up.
+///
+/// In between, sets the storage quota to this member's `--quota-backend-bytes`. It does so if the
+/// flag has changed since the last start, or if all voters have the same value.
 async fn wait_until_served(config: &MemberConfig, roles: &MemberRoles, client: &Client) {
     let mut waiting = Waiting::begin();
     let slot = loop {
@@ -185,7 +193,8 @@ async fn wait_until_served(config: &MemberConfig, roles: &MemberRoles, client: &
         waiting.pause(Wait::NoLeader).await;
     };
 
-    // The quota is set before the wait for health, because the client ports may be open already.
+    // Set the quota before waiting for this member's health. The client ports may be open already,
+    // and clients' writes shouldn't be subject to the old quota.
     let bytes = config.quota_bytes;
     if roles.home.record.quota_bytes != bytes {
         while let Err(error) = client.limit_total_bytes(bytes).await {
@@ -203,8 +212,8 @@ async fn wait_until_served(config: &MemberConfig, roles: &MemberRoles, client: &
     wait_until_reliable(roles, slot).await;
 }
 
-/// Sets the quota to `bytes` if all other voters specify that value too. Does nothing if this
-/// member's learner has applied `slot` and already has that quota.
+/// Sets the quota to `bytes`, if all other voters specify that value too. Does nothing if this
+/// member's learner already has that quota, and is up to date (it has applied `slot`).
 async fn apply_agreed_quota(
     roles: &MemberRoles,
     client: &Client,
@@ -218,8 +227,8 @@ async fn apply_agreed_quota(
         return Ok(());
     }
 
-    // The list may have changed while this member was down. It may also lack this member's own
-    // flag, so only the other voters are compared.
+    // Refresh the list, which may have changed while this member was down. This member may not have
+    // published its own flag yet, so compare only the other voters' flags.
     roles.registry.catch_up().await;
     let list = roles.registry.list();
     let own = roles.home.record.own().number;
@@ -229,8 +238,8 @@ async fn apply_agreed_quota(
     Ok(())
 }
 
-/// Reports readiness once the gateway sees a leader. `unpublished` is the change that publishes
-/// this member's entry, if that hasn't succeeded yet.
+/// Reports readiness once the gateway sees a leader. If this member's entry isn't published yet,
+/// `unpublished` is the change that publishes it, and this function retries that change.
 async fn become_ready(registry: &Registry, gateway: &dyn Gateway, mut unpublished: Option<&Change>) {
     if let Some(publish) = unpublished.take_if(|_| registry.known().is_replicated) {
         retry_change(registry, publish).await;
@@ -241,8 +250,8 @@ async fn become_ready(registry: &Registry, gateway: &dyn Gateway, mut unpublishe
     }
     announce(Some(gateway));
 
-    // A cluster from release 0.1.1 has no replicated list until its cluster version is raised, so
-    // this keeps trying.
+    // A cluster from release 0.1.1 can't store the entry until its cluster version is raised. The
+    // member is ready without that, and keeps trying here.
     while let Some(publish) = unpublished
         && change(registry, publish).await.is_err()
     {
@@ -259,9 +268,9 @@ async fn retry_change(registry: &Registry, wanted: &Change) {
             Ok(_) => return,
             Err(ChangeError::TimedOut) => waiting.pause(Wait::Unrecorded).await,
             Err(error) => {
-                // The leader makes one change at a time, so this pause lets other changes proceed.
-                // An attempt that failed sooner has left no request at the leader, and needs no
-                // pause.
+                // The leader makes only one membership change at a time, so pause to let other
+                // changes proceed. An attempt that failed before `SILENCE_TIMEOUT` has left no
+                // request at the leader, and needs no pause.
                 if began.elapsed() >= SILENCE_TIMEOUT {
                     sleep(JOIN_RETRY).await;
                 }

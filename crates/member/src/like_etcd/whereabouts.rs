@@ -1,16 +1,19 @@
 //! Handles members that don't run at their URL in the member list, for example after a mistyped
 //! `etcdctl member update`.
 //!
-//! Such a voter can vote only for peers that know its actual URL, so it reports itself as
-//! unhealthy. But the quorum that corrects the list may need its vote. It therefore sends the URL
-//! in its own flags to the other voters. They connect to that URL only while the member doesn't
-//! answer at its listed URL, and only if they find the key there that they confirmed earlier at a
-//! listed URL. The member's roles then pass the usual checks against disks that have lost votes
-//! (S12).
+//! The other members can't reach such a member, so it reports itself as unhealthy. But correcting
+//! the list needs a quorum, which may need this member's vote. The member therefore sends the other
+//! voting members its actual URL, which it takes from its flags. They use that URL only if all of
+//! these conditions hold:
 //!
-//! A copy of a stopped member's directory passes these checks too, and its first vote makes the
-//! real directory unusable. The other voters therefore accept a new URL only after they have lacked
-//! a quorum for a while.
+//! - The member doesn't answer at its listed URL.
+//! - The process at the new URL has the member's secret key. They must have confirmed that key
+//!   earlier, while the member's listed URL was still correct.
+//! - They have been without a quorum for a while.
+//!
+//! The usual check that a disk hasn't lost votes (rule S12) applies too. But a copy of a stopped
+//! member's directory has both the key and the votes. Once the copy votes, the real directory lacks
+//! that vote, and becomes unusable. The third condition takes that risk only during an outage.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -32,15 +35,17 @@ use crate::wait::{Wait, Waiting};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long this member's acceptor may take to reply before it is assumed to be blocked in a sync.
 const ACCEPTOR_BUSY_AFTER: Duration = Duration::from_millis(250);
-/// For how many election timeouts a quorum must be missing before an unlisted URL is accepted.
+/// How long a quorum must be missing before a member's unlisted URL is accepted, in election
+/// timeouts.
 const OUTAGE_TIMEOUTS: u32 = 3;
-/// The minimum time without a quorum, so that another member's restart isn't mistaken for an
-/// outage.
+/// A lower bound for that time, so that another member's restart isn't mistaken for an outage.
 const MIN_OUTAGE: Duration = Duration::from_secs(5);
 
 /// Checks that this member answers at its listed URL, and checks again whenever that URL changes.
-/// While it doesn't answer, reports it as unhealthy, and notifies the other voters of any different
-/// URL in its flags. `advertised` are the peer URLs in the flags.
+/// `advertised` are the peer URLs in the member's flags.
+///
+/// While the member doesn't answer, it is reported as unhealthy. If its flags have a different URL,
+/// that URL is also sent to the other voters.
 pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Infallible {
     let MemberRoles { registry, gate, .. } = roles;
     let acceptor = AcceptorId(roles.home.record.number).into();
@@ -52,7 +57,7 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
     let mut waiting = None;
 
     loop {
-        // A sole voter needs no check, because it always uses the URLs in its flags.
+        // A cluster's only voter needs no check, because it always uses the URLs in its flags.
         let unconfirmed = registry.own().filter(|own| {
             own.separate.is_none()
                 && own.peer_urls[0] != confirmed
@@ -72,8 +77,9 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
                 continue;
             }
 
-            // It is the acceptor that answers at the peer URL. Its silence doesn't prove the URL
-            // wrong if it is waiting for its disk, or has stopped until that disk is replaced.
+            // The acceptor is the role that answers at the peer URL. It may be silent because it is
+            // waiting for its disk, or because it has stopped until that disk is replaced. So if
+            // the flags agree with the list, blame the URL only if the acceptor answers locally.
             if unlisted.is_empty() {
                 match timeout(ACCEPTOR_BUSY_AFTER, roles.own().probes.report_of(acceptor)).await {
                     Ok(Some(_)) => {}
@@ -144,7 +150,8 @@ pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
             roles.admit_moved(moved.clone());
         }
 
-        // The addresses are sent in every round, because a role that restarts forgets them.
+        // Send the new addresses to the roles in every round, because a role that restarts forgets
+        // them.
         let list = roles.registry.list();
         let members = moved.iter().filter_map(|(number, url)| Some((list.by_number(*number)?.id, url)));
         let notifications = Vec::from_iter(
@@ -155,7 +162,7 @@ pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
     }
 }
 
-/// Waits for a quorum for several election timeouts. Returns true if none has answered.
+/// Waits several election timeouts for a quorum to answer. Returns true if no quorum has answered.
 async fn stays_without_quorum(roles: &MemberRoles) -> bool {
     let election_timeout = Duration::from_millis(roles.cluster.tuning.election_timeout_ms);
     let limit = (OUTAGE_TIMEOUTS * election_timeout).max(MIN_OUTAGE);

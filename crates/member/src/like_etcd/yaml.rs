@@ -1,8 +1,9 @@
-//! Reads etcd's configuration file, which is YAML or JSON, by the rules of go-yaml 2, as etcd does.
+//! Parses etcd's config file, which is YAML or JSON. It follows the rules of go-yaml 2, the library
+//! that etcd uses, so that both programs read a file in the same way.
 //!
-//! The file is composed from the parser's events, and no scalar is given a type here. So text that
-//! looks like a number, a boolean or a date stays as it is written, and only a numeric flag asks
-//! for a [number](Node::integer).
+//! This module builds a tree of nodes from the events of a YAML parser, and keeps every scalar as
+//! text. So a name or path that looks like a number, a boolean or a date stays as it was written. A
+//! scalar is converted to a [number](Node::integer) only if its flag expects one.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Read;
@@ -15,19 +16,20 @@ use serde_saphyr::granit_parser::{self, ErrorKind, Event, Parser, ScalarStyle, S
 
 use super::flag_types::{is_plain_false, is_true};
 
-/// How deeply go-yaml lets collections nest.
+/// The maximum nesting depth of lists and mappings, which is the same as in go-yaml.
 const MAX_NESTING: usize = 10_000;
-/// The levels of a collection that a flag's text shows. Aliases can make the rest enormous.
+/// How many levels of nested lists and mappings are included when a value is converted to a flag's
+/// text. Deeper levels become `...`, because aliases could expand them to an enormous size.
 const FLAG_LEVELS: usize = 3;
 
 pub(super) type Table = BTreeMap<String, Node>;
 
-/// A value, with the place where the file has it or an alias of it.
+/// A value, with its line in the file. For an alias, `line` is the line of the alias itself.
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) value: Rc<Value>,
     pub(super) line: u64,
-    /// Whether an anchor is defined on it or inside it.
+    /// Whether a YAML anchor (`&name`) is defined on this value or anywhere inside it.
     pub(super) has_anchor: bool,
 }
 
@@ -40,20 +42,21 @@ pub(super) enum Value {
 
 pub(super) struct Scalar {
     text: String,
-    /// How it is written, with its quotation marks.
+    /// The scalar as it is written in the file, including any quotation marks.
     source: String,
-    /// Whether its quotation marks or its tag make it a string, whatever it looks like.
+    /// Whether quotation marks or a tag such as `!!str` force the scalar to be a string, even if it
+    /// looks like a number.
     is_string: bool,
 }
 
-/// The first document of a file. etcd reads no other.
+/// The first YAML document in a file. etcd ignores any further documents.
 pub(super) struct Document {
     pub(super) settings: Table,
-    /// The line at which more content follows it.
+    /// The line at which ignored content begins, if the file continues after the document.
     pub(super) ignored_line: Option<u64>,
 }
 
-/// Reads UTF-8, or like etcd also UTF-16 with a byte order mark.
+/// Reads a text file. As in etcd, it may be UTF-8, or UTF-16 with a byte order mark.
 pub(super) fn read_text(path: &str) -> Result<String> {
     let file = std::fs::File::open(path)?;
     let mut bytes = Vec::new();
@@ -66,7 +69,7 @@ pub(super) fn read_text(path: &str) -> Result<String> {
 }
 
 pub(super) fn parse(text: &str) -> Result<Document> {
-    // In YAML 1.1, U+0085 is a line break.
+    // go-yaml follows YAML 1.1, in which U+0085 is a line break.
     let mut text = text.trim_start_matches('\u{feff}').replace('\u{85}', "\n");
     loop {
         let error = match compose(&text).map_err(anyhow::Error::downcast::<ScanError>) {
@@ -76,7 +79,8 @@ pub(super) fn parse(text: &str) -> Result<Document> {
         let line = error.marker().line() as u64;
         let at = error.marker().byte_offset().unwrap_or_default();
 
-        // go-yaml stops at the brace that closes a file in JSON's style, whatever follows.
+        // In a file in JSON style, go-yaml ignores everything after the closing brace. So if the
+        // text before the error is such a document, accept it.
         if let Some(start) = text.get(..at).map(str::trim)
             && start.starts_with('{')
             && start.ends_with('}')
@@ -91,29 +95,33 @@ pub(super) fn parse(text: &str) -> Result<Document> {
     }
 }
 
-/// The parser follows YAML 1.2, which forbids a few spellings that go-yaml accepts. If the error at
-/// this offset is about one of them, this writes an equivalent on the same line.
+/// Rewrites a construct that go-yaml accepts, but that the YAML 1.2 parser used here has rejected.
+/// `error` is the parser's error, and `at` is its byte offset. The rewritten text has the same
+/// meaning and the same line numbers. Returns `None` if the error isn't about such a construct.
 fn respell(text: &mut String, at: usize, error: &ErrorKind) -> Option<()> {
     let (before, rest) = text.split_at_checked(at)?;
     match error {
-        // As in `"a"# comment`.
+        // A comment directly follows a value, as in `"a"# comment`. Insert a space before it.
         ErrorKind::CommentNotSeparated if rest.starts_with('#') && !before.ends_with(' ') => {
             text.insert(at, ' ');
         }
-        // A block scalar's indicator is on the line below its key, and isn't indented.
+        // The `|` or `>` of a block scalar is on the line below its key, without indentation.
+        // Indent it.
         ErrorKind::SimpleKeyExpected if rest.starts_with(['|', '>']) && before.trim_end().ends_with(':') => {
             text.insert(at, ' ');
         }
-        // An alias is a key, as in `*name: value`. In YAML 1.2, the colon belongs to the name.
+        // An alias is used as a key, as in `*name: value`. YAML 1.2 reads the colon as part of the
+        // alias's name, so insert a space before the colon.
         ErrorKind::UnknownAnchor | ErrorKind::SimpleKeyExpected if rest.starts_with('*') => {
             let colon = rest.split(char::is_whitespace).next()?.find(':')?;
             text.insert(at + colon, ' ');
         }
-        // As in `[-]`.
+        // A lone dash is inside brackets, as in `[-]`. Quote it.
         ErrorKind::PlainScalarStartsWithDashFlowIndicator if rest.starts_with('-') => {
             text.replace_range(at..=at, "'-'");
         }
-        // The escape `\'`. The error points at the opening quotation mark.
+        // A double-quoted string has the escape `\'`. Remove the backslash. The error points at the
+        // opening quotation mark, so search from there.
         ErrorKind::UnknownQuotedScalarEscape => {
             let mut characters = rest.char_indices().skip(1);
             loop {
@@ -124,7 +132,8 @@ fn respell(text: &mut String, at: usize, error: &ErrorKind) -> Option<()> {
                 }
             }
         }
-        // Between brackets or braces, indentation has no meaning, and may consist of tabs.
+        // The line may be indented with tabs. go-yaml allows that inside brackets or braces, where
+        // indentation has no meaning. In that case, replace the tabs with spaces.
         _ => {
             let start = before.rfind(['\n', '\r'])? + 1;
             let width = text[start..].find(|it| it != ' ' && it != '\t')?;
@@ -175,30 +184,30 @@ fn compose(text: &str) -> Result<Document> {
     Ok(Document { settings, ignored_line: ignored_line.map(|line| line as u64) })
 }
 
-/// Builds nodes from events.
+/// Builds the tree of nodes from the parser's events.
 #[derive(Default)]
 struct Composer {
-    /// The collections that have begun, with the innermost last.
+    /// The lists and mappings that have begun but not yet ended, with the innermost last.
     open: Vec<Collection>,
     anchors: HashMap<usize, Rc<Value>>,
 }
 
 struct Collection {
     line: u64,
-    /// The parser's number for its anchor, or 0.
+    /// The parser's ID for the anchor on this collection, or 0 if it has no anchor.
     anchor: usize,
     /// In a mapping, keys and values alternate.
     children: Vec<Node>,
 }
 
 impl Composer {
-    /// Returns the root, once it is complete.
+    /// Handles one event of the parser. Returns the root node once it is complete.
     fn on_event(&mut self, event: Event<'_>, span: Span, file: &str) -> Result<Option<Node>> {
         let line = span.start.line() as u64;
         let node = match event {
             Event::Scalar { value, style, anchor_id, tag, .. } => {
                 let source = span.slice(file).unwrap_or_default();
-                // The parser reports an omitted value as `~`.
+                // The parser reports an omitted value as `~`. Use the empty text instead.
                 let text =
                     if matches!(style, ScalarStyle::Plain { implicit: true, .. }) { "" } else { &value };
                 self.define(scalar(text, source, style, tag.as_deref())?, line, anchor_id)
@@ -258,7 +267,8 @@ fn scalar(text: &str, source: &str, style: ScalarStyle, tag: Option<&Tag>) -> Re
     Ok(Value::Scalar(Scalar { text, source: source.into(), is_string }))
 }
 
-/// As in etcd, a later entry overrides an earlier one, even if it comes from a merge key.
+/// Builds a mapping from alternating keys and values. As in etcd, a later entry overrides an
+/// earlier one, even if the later entry comes from a merge key (`<<`).
 fn table(children: &[Node]) -> Result<Table> {
     let mut table = Table::new();
     for [key, node] in children.as_chunks().0 {
@@ -267,7 +277,7 @@ fn table(children: &[Node]) -> Result<Table> {
             continue;
         }
 
-        // Of several merged mappings, the first takes precedence.
+        // If a merge key lists several mappings, the first takes precedence, so apply it last.
         let sources = if let Value::List(items) = &*node.value { items } else { std::slice::from_ref(node) };
         for source in sources.iter().rev() {
             match &*source.value {
@@ -283,7 +293,8 @@ fn table(children: &[Node]) -> Result<Table> {
 }
 
 impl Node {
-    /// How it is written in the file. A table is elided, because it may contain secrets.
+    /// The value as it is written in the file, for messages. A table is shown as `{...}`, because
+    /// it may contain secrets.
     pub(super) fn source_text(&self) -> String {
         match &*self.value {
             Value::Null => String::new(),
@@ -293,8 +304,9 @@ impl Node {
         }
     }
 
-    /// The integer that etcd reads from it. This follows `resolve` in go-yaml 2, which differs from
-    /// YAML 1.2. etcd then converts the file to JSON, where `8e9` becomes an integer.
+    /// The integer that etcd would read from this value, if any. The syntax follows the function
+    /// `resolve` in go-yaml 2, which differs from YAML 1.2. A float without a fraction, such as
+    /// `8e9`, counts too, because it becomes an integer when etcd converts the file to JSON.
     pub(super) fn integer(&self) -> Option<i128> {
         let Value::Scalar(Scalar { text, is_string: false, .. }) = &*self.value else { return None };
         let plain = text.replace('_', "").to_ascii_lowercase();
@@ -317,7 +329,8 @@ impl Node {
         (float.fract() == 0.0 && float.abs() < u64::MAX as f64).then_some(float as i128)
     }
 
-    /// The texts into which release 0.1.5 may have converted it, as a number or a boolean.
+    /// The texts that release 0.1.5 may have read instead of this value. That release converts
+    /// unquoted text that looks like a number or a boolean, such as `007` to `7.0`.
     pub(super) fn conversions(&self) -> Vec<String> {
         let Value::Scalar(Scalar { text, is_string: false, .. }) = &*self.value else { return Vec::new() };
         let digits = text.replace('_', "");
@@ -331,7 +344,8 @@ impl Node {
         (is_true(text) || is_plain_false(text)).then(|| is_true(text))
     }
 
-    /// The value in the syntax of the command line.
+    /// The value as it would be written on the command line. A list is joined with commas, and a
+    /// table becomes JSON.
     pub(super) fn as_flag(&self) -> String {
         self.flag_text(FLAG_LEVELS)
     }
@@ -350,7 +364,8 @@ impl Node {
         }
     }
 
-    /// The value as a field of a flag that takes JSON.
+    /// Converts the value to a field of a JSON object, for a flag such as
+    /// `--log-rotation-config-json`.
     fn json_field(&self, levels: usize) -> serde_json::Value {
         if let Some(number) = self.integer().and_then(serde_json::Number::from_i128) {
             return number.into();

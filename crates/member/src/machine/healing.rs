@@ -1,9 +1,13 @@
-//! The state `Healing` of the server's state machine. It determines when a server with `heal_after`
-//! replaces its own acceptor's disk.
+//! The state `Healing` of the server's state machine. It determines when a server replaces its own
+//! acceptor's empty or corrupt disk. The setting `heal_after` enables this.
 //!
-//! Each round examines the acceptor, asks the other members, and takes one step. Corruption proves
-//! that the volume is mounted and that the old disk won't vote again, so a corrupt disk is replaced
-//! immediately. An empty directory proves neither, so the server first waits for `heal_after`.
+//! Each round examines the acceptor, asks the other members, and takes one step. A corrupt disk is
+//! replaced immediately, because corruption proves that the volume is mounted and that the old disk
+//! won't vote again. An empty directory may only mean that the volume isn't mounted yet, so the
+//! server first waits for the duration of `heal_after`.
+//!
+//! The new disk joins the cluster with its own ID, and then takes the lost disk's place in the
+//! roster. Meanwhile, a *marker* file in the new directory has the ID of the lost disk.
 
 use std::time::Duration;
 
@@ -36,7 +40,7 @@ pub(super) struct Healing {
     delay: Duration,
     /// The result of examining the acceptor in this round.
     finding: Option<Finding>,
-    /// The disk that the roster lists for this acceptor, and the time since which it has been known
+    /// The disk that the roster lists for this acceptor, and the time at which it was first found
     /// to be missing.
     missing: Option<(DiskId, Duration)>,
     /// Whether the roster's disk answered at this member's address in the last round.
@@ -51,7 +55,8 @@ impl Healing {
     /// Chooses the step after the acceptor was examined. `stop` is the report that the acceptor has
     /// stopped, if it has.
     pub(super) fn on_examined(&mut self, finding: Finding, stop: Option<&RoleStop>) -> Step {
-        // A silent acceptor that hasn't stopped is only busy, and may have changed its own files.
+        // If the directory has changed, start again with its new contents. Ignore the change if the
+        // acceptor may have made it: an acceptor that is silent but hasn't stopped is only busy.
         if finding.has_changed && (stop.is_some() || finding.disk == OwnDisk::Empty) {
             return Step::Reopen;
         }
@@ -67,8 +72,8 @@ impl Healing {
         }
     }
 
-    /// Chooses the step after the other members were asked. `listed` is this acceptor's disk in the
-    /// roster that they confirmed.
+    /// Chooses the step after the other members were asked. `listed` is the disk that their roster
+    /// lists for this acceptor.
     pub(super) fn on_confirmed(
         &mut self,
         now: Duration,
@@ -79,9 +84,11 @@ impl Healing {
         let Some(finding) = self.finding.take() else { return Step::Wait(Wait::OwnAcceptor) };
         let was_in_use = std::mem::replace(&mut self.was_in_use, matches!(listed, Err(Obstacle::InUse(_))));
 
-        // `InUse` means that the roster's disk answers at this member's address. That may be this
-        // server's running acceptor, if it was admitted after it was examined. If the acceptor is
-        // still empty in the next round, the answer came from another process.
+        // `InUse` means that the roster's disk answers at this member's address. Normally, that
+        // means that another process runs as this member. But the answer may also come from this
+        // server's own acceptor, if that entered the roster just after it was examined. So wait for
+        // another round. If this acceptor is still empty then, the answer came from another
+        // process.
         let may_be_own_disk = stop.is_none() && !(was_in_use && finding.disk == OwnDisk::Empty);
         let listed = match listed {
             Ok(disk) => disk,
@@ -99,27 +106,28 @@ impl Healing {
         let is_begun = finding.replaces == Some(listed);
         match stop.map(|stop| stop.halt.cause) {
             Some(HaltCause::Damaged) => Step::SetAside(Label::Corrupt, listed),
-            // A new disk that is still waiting to join after several other membership changes
-            // regards itself as removed, and stops (M10). The replacement begins again with another
-            // disk.
+            // The new disk was still waiting to join while several other membership changes took
+            // effect. It has therefore concluded that it was removed, and has stopped. Begin the
+            // replacement again, with another new disk.
             Some(_) if is_begun => Step::SetAside(Label::Unused, listed),
-            // The roster has a different disk than the marker. It may be this directory's disk,
-            // admitted after its acceptor had stopped.
+            // The acceptor has stopped, and the roster's disk isn't the one in the marker. The
+            // roster may have this directory's own disk, admitted after the acceptor had stopped.
+            // Wait for the full delay before beginning again.
             Some(_) if finding.replaces.is_some() => {
                 self.after_delay(now, listed, Step::SetAside(Label::Unused, listed))
             }
             Some(_) => Step::GiveUp("the cluster has removed this disk".into()),
             None if is_begun => Step::Replace,
             None if finding.disk == OwnDisk::Empty && finding.corrupt == Some(listed) => Step::Replace,
-            // The acceptor is empty, or has joined to replace a disk that has since left the
-            // roster. The disk that the roster lists doesn't answer, and gets the full delay to
-            // return.
+            // The acceptor is empty, or it has joined to replace a disk that has since left the
+            // roster. In both cases, the disk that the roster lists doesn't answer. Give that disk
+            // the full delay to come back before replacing it.
             None => self.after_delay(now, listed, Step::Replace),
         }
     }
 
-    /// Returns `step` once the disk `listed` has been missing for the whole delay, and a wait until
-    /// then.
+    /// Returns `step` if the disk `listed` has been missing for the whole delay. Until then,
+    /// returns `Step::Wait`.
     fn after_delay(&mut self, now: Duration, listed: DiskId, step: Step) -> Step {
         self.missing.take_if(|(disk, _)| *disk != listed);
         let (_, since) = *self.missing.get_or_insert((listed, now));

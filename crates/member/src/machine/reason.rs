@@ -17,12 +17,12 @@ pub(crate) enum Reason {
     Unusable(Error),
     /// A role has stopped, and the server can't continue without it.
     Role(Halt),
-    /// The server's cluster is an accidental second cluster. Later starts must fail with this halt
-    /// too.
+    /// The server's cluster is an accidental second cluster. This error is saved in the acceptor's
+    /// directory, so that later starts fail with it too.
     Twin(Halt),
     /// The member was removed while it was running.
     Removed,
-    /// The member record shows that the member was removed before this start.
+    /// The member's saved state shows that it was removed before this start.
     RemovedEarlier,
     /// The server at this address has replaced this server.
     Replaced(String),
@@ -32,15 +32,16 @@ pub(crate) enum Reason {
     LostVote(Loss, Entry, Others),
     /// The member wants to join a cluster that hasn't added it.
     NotAnnounced(Entry),
-    /// The flags ask for a new cluster, but the other members run a cluster that has added this
-    /// member, and expects it to join.
+    /// The flags ask for a new cluster, but the other members already run one. That cluster has
+    /// added this member, and expects it to join.
     AnnouncedFounder,
     /// The flags ask for a new cluster, but the other members run a cluster that doesn't list this
     /// member.
     UnlistedFounder,
     /// The initial members have different flags or snapshots.
     Disagreement,
-    /// This member was to load a new cluster, but the other members run a cluster without it.
+    /// This member was about to restore a snapshot into a new cluster, but the other members
+    /// already run a cluster without it.
     LoadOvertaken,
 }
 
@@ -48,7 +49,7 @@ pub(crate) enum Reason {
 #[derive(Debug)]
 pub(crate) enum Loss {
     Empty,
-    /// The directory is empty, and the member was about to form the existing cluster again.
+    /// The directory is empty, and the member's flags ask it to form a cluster that already exists.
     LeftOut,
     Claimed(Box<Claim>),
     OtherOwner(Box<Home>),
@@ -61,8 +62,8 @@ pub(crate) enum Loss {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Others {
     Serve,
-    /// The other members serve, but can't change their member list, because the cluster version is
-    /// below 4.
+    /// The other members serve, but their cluster version is below 4, so `etcdctl member` can't
+    /// change the members.
     ServeWithoutList,
     HaveNoQuorum,
     NotAsked,
@@ -97,7 +98,7 @@ impl Reason {
         )))
     }
 
-    /// The stage to save in the member record, if the next start must know about this reason.
+    /// The stage to save in `member.json`, if the next start must know why the member stopped.
     pub(crate) fn stage(&self) -> Option<Stage> {
         match self {
             Reason::Removed => Some(Stage::Removed),
@@ -162,8 +163,8 @@ impl Reason {
     }
 }
 
-/// The error message of a voter that can't vote. It advises replacing the member only if the other
-/// members may still be serving.
+/// The error message of a voting member that has lost its votes. It advises replacing the member,
+/// unless the other members are known to have no quorum.
 fn lost_vote(loss: Loss, own: &Entry, others: Others) -> String {
     let why = match loss {
         // This message begins with the same words as etcd's, because scripts wait for them.

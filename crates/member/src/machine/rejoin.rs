@@ -1,16 +1,17 @@
 //! Decides when a member in etcd mode that has lost its whole directory returns to its cluster.
 //!
-//! Without `heal_after`, such a member exits. That exit is also a safeguard: a member that stays
-//! down can't form a second, empty cluster (S13). With the setting, the member waits instead, so it
-//! must remember what it has learned about its cluster.
+//! Normally, such a member exits. That exit is also a safeguard, because a member that stays down
+//! can't form a second, empty cluster. With the setting `heal_after`, the member instead waits for
+//! that long, and then rejoins with a new disk. To keep the safeguard, it remembers whether its
+//! cluster has members that aren't in `--initial-cluster`. If so, it refuses to form a cluster.
 //!
-//! For example, m1 and m2 form a cluster, which grows to five members. Both lose their disks, and
-//! restart with an `--initial-cluster` that lists only m1 and m2. The other three connect to them,
-//! and are then partitioned away. From then on, only the memory of those connections keeps m1 and
-//! m2 from forming a cluster.
+//! For example, m1 and m2 form a cluster, which grows to five members. Then m1 and m2 lose their
+//! disks, and restart with an `--initial-cluster` that lists only the two of them. The other three
+//! connect to them, but a partition soon cuts those three off. From then on, only the memory of
+//! those connections keeps m1 and m2 from forming a new cluster.
 //!
-//! Members of `--initial-cluster` needn't be remembered. A formation requires each of them to
-//! answer that it is empty, so their silence already prevents it.
+//! The members that are in `--initial-cluster` needn't be remembered. A formation requires each of
+//! them to answer that it is empty, so one that is unreachable already prevents it.
 
 use std::time::Duration;
 
@@ -43,7 +44,8 @@ impl Rejoin {
     pub(super) fn note_voters(&mut self, report: &Report, initial: &MemberList) {
         let is_other = report.known.list.voters().any(|voter| initial.at(&voter.peer_urls).next().is_none());
 
-        // A minority may have a list from before the cluster grew, so it can't erase the memory.
+        // Only a report from a quorum may clear the flag. A minority may have an outdated list,
+        // from before the cluster grew.
         if is_other || report.has_quorum {
             self.has_other_members = is_other;
         }

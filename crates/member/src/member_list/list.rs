@@ -1,5 +1,8 @@
 //! The member list as a data structure, and the effect of each of etcd's membership requests on it.
-//! The errors have the same texts as etcd's, because kubeadm branches on them.
+//! The errors have the same texts as etcd's, because kubeadm checks those texts.
+//!
+//! A new member doesn't vote at first. It becomes a *voter* when it is *admitted*, which adds its
+//! acceptor, proposer and learner to the roster.
 
 use serde::{Deserialize, Serialize};
 use synod_protocol::advice::EtcdMember;
@@ -36,11 +39,12 @@ pub struct Entry {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub separate: Option<[String; 3]>,
     /// The storage quota in the member's `--quota-backend-bytes`, where 0 means no quota. Releases
-    /// before 0.1.3 drop this field.
+    /// before 0.1.3 drop this field when they change the list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
-    /// The value size limit in the member's `--max-request-bytes`, if it is higher than the limit
-    /// with which the cluster was formed. Releases before 0.1.4 drop this field.
+    /// The value size limit in the member's `--max-request-bytes`. It is present only if it is
+    /// higher than the cluster's original limit. Releases before 0.1.4 drop this field when they
+    /// change the list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_bytes: Option<u64>,
 }
@@ -63,13 +67,13 @@ impl Entry {
     }
 
     /// Whether the member's ID is final. A member from release 0.1.1 derives its ID from its client
-    /// URL, so the ID is unknown until that URL is published.
+    /// URL. The other members therefore don't know that ID until the URL is in the list.
     pub fn has_id(&self) -> bool {
         self.separate.is_none() || !self.client_urls.is_empty()
     }
 
-    /// Copies the name and client URLs that the member's gateway reports in `card`. Also copies the
-    /// ID if it isn't final yet.
+    /// Updates this entry from `card`, which is the description that the member's gateway gives of
+    /// itself. Copies the name and the client URLs, and also the ID unless that is final.
     pub(crate) fn publish(&mut self, card: &Entry) {
         if !self.has_id() {
             self.id = card.id;
@@ -96,8 +100,8 @@ pub enum Change {
     Promote(u64),
     /// Admits a member that was added as a voter.
     Admit(u64),
-    /// Publishes the name, client URLs and limits of a member that has started. A sole voter also
-    /// updates its peer URLs.
+    /// Stores the name, client URLs and limits of a member that has started. If that member is the
+    /// cluster's only voter, also stores its peer URLs.
     Publish(Entry),
 }
 
@@ -139,8 +143,8 @@ fn invalid_urls() -> ChangeError {
     ChangeError::Invalid("given member URLs are invalid")
 }
 
-/// Derives the member ID of the gateway `name`, for use when no member list assigns one. With an
-/// empty name, derives the cluster ID.
+/// Derives an etcd member ID for the gateway `name`, for a cluster that has no member list. If
+/// `name` is empty, the result is the etcd cluster ID instead.
 pub fn stable_id(cluster: &Cluster, name: &str) -> u64 {
     xxh3_64(format!("{}/{name}", cluster.name).as_bytes()).max(1)
 }
@@ -180,7 +184,7 @@ impl MemberList {
         serde_json::from_str(roster.annotation()?).ok()
     }
 
-    /// The text of the roster's annotation.
+    /// The list as JSON, which is the form in which a roster stores it.
     pub(crate) fn annotation(&self) -> String {
         serde_json::to_string(self).expect("it has only numbers and texts")
     }
@@ -216,7 +220,8 @@ impl MemberList {
         self.voters().all(|member| member.quota_bytes == Some(first)).then_some(first)
     }
 
-    /// Whether no member votes except, possibly, the one with this number.
+    /// Whether the list has no voter other than the member with this number. That member itself
+    /// needn't be a voter.
     pub(crate) fn is_sole_voter(&self, number: u16) -> bool {
         self.voters().all(|member| member.number == number)
     }

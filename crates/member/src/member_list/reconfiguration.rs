@@ -1,9 +1,10 @@
 //! Applies a change of the member list to the cluster, as one reconfiguration.
 //!
-//! A loop reads the *settled* roster, which a quorum has recorded, computes the next roster, and
-//! requests it from the leader. It repeats this until the roster contains the change. The loop can
-//! therefore be cancelled at any point. If a concurrent change wins, this change is validated again
-//! against the winner's result.
+//! A roster is *settled* once a quorum of its acceptors has recorded it. A loop reads the settled
+//! roster, computes the next roster from it, and asks the leader for that roster. The loop repeats
+//! until the settled roster contains the change. Each round starts from the cluster's state, so the
+//! loop can be cancelled at any point. If a concurrent change wins, the next round validates this
+//! change again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,16 +26,18 @@ use crate::wait::ACCEPTOR_TIMEOUT;
 
 /// The timeout of a request to the cluster. etcd's timeout is also 7 seconds.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// The number of chosen slots that a member may still have to apply, and yet count as caught up.
+/// The maximum number of chosen slots by which a new member's learner may lag when the member is
+/// promoted to a voter.
 const MAX_LAG_SLOTS: u64 = 1_000;
 /// How long the leader may fail to reach a new acceptor before the change fails. Other changes are
 /// blocked during this time.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a removal waits for a backfill of the history before it fails. etcdctl gives up after 5
-/// seconds.
+/// How long a removal waits while another member is still copying history from the member that is
+/// to be removed. The removal then fails. This is less than the 5 seconds after which etcdctl gives
+/// up.
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of sequential replies from a quorum that one change needs, including its checks. The
-/// timeout is extended by the delay of slow disks for each of them.
+/// How many sequential round trips to a quorum one change needs, including its checks. If disks are
+/// slow, the timeout is extended by their delay for each round trip.
 const REPLIES_PER_CHANGE: u32 = 8;
 
 fn not_in_sync() -> ChangeError {
@@ -53,8 +56,9 @@ pub async fn change(registry: &Registry, change: &Change) -> Result<MemberList, 
     }
 }
 
-/// Sends all roles the new address of the member `id`, if that member answers at `peer_urls` but
-/// not at its listed URL. The quorum that must record the move may need that member's vote.
+/// Tells all roles that the member `id` has moved to `peer_urls`. Does nothing unless the member
+/// answers there, and doesn't answer at its listed URL. The roles must know this before the list
+/// changes, because the quorum for that change may need the moved member's vote.
 pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
     let list = registry.list();
     let Some(listed) = list.by_id(id) else { return };
@@ -87,8 +91,9 @@ async fn apply_change(
     change: &Change,
     silent_since: &mut Option<Instant>,
 ) -> Result<MemberList, ChangeError> {
-    // If no quorum answers, it may need the moved member. The roles may have found that member
-    // already, while this registry doesn't know its new address.
+    // If no quorum answers, the missing vote may be that of the member that has moved, so look for
+    // it at its new URL. Even if the roles have already found it there, this registry still has to
+    // learn the address.
     if let Change::Update { id, peer_urls } = change
         && timeout(REPLY_TIMEOUT, registry.settled()).await.is_err()
     {
@@ -112,8 +117,9 @@ async fn apply_change(
             return Ok(next);
         }
 
-        // All current acceptors are allowed to lag or be down. The reconfiguration's joint step
-        // waits for a quorum in any case.
+        // `without` tells the leader not to wait for any particular one of the current acceptors,
+        // which may lag or be down. That is safe, because the reconfiguration's joint-consensus
+        // step waits for a quorum in any case.
         let request = ReconfigRequest {
             heir: next_roster(registry, &rosters, &list, &next).await?,
             without: rosters.acceptors(),
@@ -133,8 +139,9 @@ async fn apply_change(
     }
 }
 
-/// Raises the storage quota if only the member that is being removed specifies a lower one. This
-/// happens before the removal, so that no write after the removal is subject to the old quota.
+/// Raises the storage quota before a removal, if the remaining voters agree on a quota and the
+/// departing member specifies a lower one. Doing this first ensures that no write after the removal
+/// is rejected under the old quota.
 async fn raise_quota(registry: &Registry, list: &MemberList, next: &MemberList) -> Result<(), CallError> {
     let Some(bytes) = next.agreed_quota() else { return Ok(()) };
     // Zero means no quota.
@@ -161,9 +168,10 @@ async fn settled_from(registry: &Registry, number: u64) -> Rosters {
 }
 
 /// Sends `request` to the leader repeatedly, and returns only when the request has failed. The
-/// leader abandons a change that is no longer requested, so this loop must not block on an
-/// acceptor. `silent_since` is set to the time since which the leader has been unable to reach a
-/// new acceptor.
+/// leader abandons a change unless the request keeps arriving, so this loop must never block on a
+/// slow acceptor.
+///
+/// While the leader can't reach a new acceptor, `silent_since` has the time at which that began.
 async fn keep_requesting(
     registry: &Registry,
     request: &ReconfigRequest,
@@ -174,8 +182,8 @@ async fn keep_requesting(
         match ask_leader(registry, request).await {
             Some(ReconfigReply::UnderWay(progress)) if !progress.silent.is_empty() => {
                 let silence = silent_since.get_or_insert_with(Instant::now).elapsed();
-                // A new acceptor begins with several syncs, and its disk may be as slow as the
-                // other members' disks.
+                // Allow extra time if disks are slow. A new acceptor needs several syncs before it
+                // answers, and its disk may be as slow as those of the other members.
                 if silence > SILENCE_TIMEOUT + 3 * registry.disk_delay().await {
                     return not_in_sync();
                 }
@@ -199,8 +207,9 @@ async fn check_version(registry: &Registry) -> Result<(), ChangeError> {
     Err(precondition("members change from cluster version 4 on: `synod admin upgrade` raises it"))
 }
 
-/// Builds the roster for the member list `next`, which follows `list`. Makes newly admitted
-/// acceptors join, and checks that the change is safe.
+/// Builds the roster that changes the member list from `list` to `next`, and checks that the change
+/// is safe. If the change makes a member a voter, this also makes that member's acceptor join the
+/// cluster.
 async fn next_roster(
     registry: &Registry,
     rosters: &Rosters,
@@ -249,8 +258,8 @@ async fn next_roster(
     Ok(roster)
 }
 
-/// Makes an announced member's acceptor join the cluster, if the member's learner has caught up.
-/// Returns the acceptor's disk ID.
+/// Gives the empty acceptor of a future voter the cluster's ID and roster, so that it can be added
+/// to the roster. Returns the acceptor's disk ID. Fails unless the member's learner has caught up.
 async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<DiskId, ChangeError> {
     let [(acceptor, address), _, (learner, _)] = member.roles();
     let status = registry.file().with_node(learner, &address).status(learner, REPLY_TIMEOUT).await;
@@ -269,15 +278,16 @@ async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<
         .form(AcceptorId(member.number), step, 2 * ACCEPTOR_TIMEOUT)
         .await
     {
-        // The learner must hear a leader. Otherwise, it may have missed the roster that its
-        // acceptor has just received.
+        // Also require that the member's learner hears from a leader. If it doesn't, it may have
+        // missed the roster that its acceptor has just received.
         Ok((Formation::Open { disk, .. }, None)) if !status.leader.is_none() => Ok(disk),
         Ok(_) | Err(_) => Err(not_in_sync()),
     }
 }
 
-/// Refuses to remove the only member that has some part of the history while another member is
-/// still fetching that part.
+/// Fails if the change would remove the only member that has some part of the history, while
+/// another member is still copying that part. Waits up to `BACKFILL_TIMEOUT` for the copy to
+/// finish.
 async fn check_history(
     registry: &Registry,
     list: &MemberList,
@@ -300,14 +310,15 @@ async fn check_history(
         "refuses to remove the last member with some history while another is fetching it: try again later"
     );
 
-    // Cluster managers retry after this error. Go's client recognizes it by its exact text, so the
-    // details appear only in the log.
+    // Return etcd's generic error, after which cluster managers retry. etcd's Go client recognizes
+    // that error by its exact text, so the details can appear only in the log.
     Err(ChangeError::Unhealthy)
 }
 
-/// Fails unless a quorum of the acceptors in `roster` answers at that roster's addresses. The
-/// acceptor `moved` may not be at its new address yet, so it counts only if the cluster answers
-/// there over the network.
+/// Fails unless a quorum of the acceptors in `roster` answers at that roster's addresses.
+///
+/// `moved` is an acceptor whose address this roster changes. It may not run at the new address yet.
+/// So a query to it must use the network, even if it runs in this process.
 async fn check_quorum(
     registry: &Registry,
     roster: &Roster,

@@ -1,9 +1,12 @@
 //! One member's view of the member list, and the queries that keep it up to date.
 //!
-//! A roster that has taken effect is final, so the registry adopts a newer roster from any process
-//! of the cluster. But a change is confirmed to a client only once its roster is *settled*, which
-//! means that a quorum of the roster's acceptors has recorded it. From then on, a removed member's
-//! disk isn't needed (M10), and every later read finds the change.
+//! The list is stored in the roster, and rosters are numbered consecutively. A roster that has
+//! taken effect is final, so the registry adopts a newer roster from any single process of the
+//! cluster.
+//!
+//! A client's change, however, is acknowledged only once its roster is *settled*: a quorum of the
+//! roster's acceptors has recorded it. From then on, every read of the list finds the change, and
+//! the cluster doesn't need a removed member's disk any more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -30,8 +33,8 @@ use crate::wait::ACCEPTOR_TIMEOUT;
 
 /// How long a proposer or a learner may take to reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long a member is queried only directly, before other members are asked to relay the query.
-/// Also the timeout for asking this member's own roles about slow disks.
+/// How long to wait for a member's direct reply before asking other members to relay the query. The
+/// same value is the timeout in `disk_delay`.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// The pause before a request is repeated. It grows with the time since the first attempt.
@@ -46,14 +49,15 @@ pub struct Known {
     pub(crate) cluster: Option<ClusterId>,
     /// The number of the newest roster that was seen.
     pub roster: u64,
-    /// Whether `list` comes from a roster. Below cluster version 4, the list is only local to this
-    /// member.
+    /// Whether `list` comes from a roster. Rosters contain the list only from cluster version 4 on.
+    /// Before that, each member keeps its own local list.
     pub is_replicated: bool,
     pub(crate) list: MemberList,
 }
 
 impl Known {
-    /// Whether `member` votes, and the other voters are a majority that could give it a new disk.
+    /// Whether the cluster can replace the disk of `member` without that member's vote. The member
+    /// must be a voter, and the other voters must form a majority.
     pub(crate) fn can_replace_disk_of(&self, member: &Entry) -> bool {
         self.is_replicated && member.is_admitted && self.list.voters().count() > 2
     }
@@ -65,7 +69,8 @@ pub(crate) struct Report {
     pub(crate) known: Known,
     /// Whether a quorum has confirmed the list.
     pub(crate) has_quorum: bool,
-    /// Whether another process, with a disk of this cluster, answers at the asking member's URL.
+    /// Whether another process already runs as the member that asked for this report. That is the
+    /// case if an acceptor of this cluster answers at the member's URL.
     pub(crate) is_running_elsewhere: bool,
 }
 
@@ -81,9 +86,10 @@ pub struct Registry {
     /// The addresses at which the members' roles may be. After a change of its URL, a member still
     /// runs at its former address for a while.
     addresses: Mutex<BTreeSet<(NodeId, String)>>,
-    /// Counts the calls of [`Registry::catch_up`].
+    /// The number of calls of [`Registry::catch_up`] so far.
     requests: AtomicU64,
-    /// The number of those calls that the last completed read covered. Locked during a read.
+    /// How many of those calls had arrived when the last completed read of the roster began. Those
+    /// calls need no further read. The lock is held during a read.
     served: tokio::sync::Mutex<u64>,
     /// The number of the newest roster that was found settled.
     settled: AtomicU64,
@@ -91,8 +97,8 @@ pub struct Registry {
     unlisted_urls: watch::Sender<Vec<String>>,
     /// Access to this member's roles, if they are running.
     probes: Option<Probes>,
-    /// A semaphore without permits that serves as a latch. It is closed once this member has
-    /// applied its storage quota.
+    /// A semaphore without permits, used as a latch. It is closed once this member has set the
+    /// cluster's storage quota from its flags, or has found that unnecessary.
     quota_applied: Semaphore,
 }
 
@@ -136,9 +142,11 @@ impl Registry {
         self.quota_applied.close();
     }
 
-    /// The delay that slow disks add to a reply from a quorum. Both the proposer and the learner
-    /// are asked, because a joining member has no proposer, and a learner may be blocked on its own
-    /// disk.
+    /// The extra time that a reply from a quorum takes because of slow disks.
+    ///
+    /// This member's proposer and learner both measure that time, and either may fail to report it.
+    /// A joining member has no proposer, and a learner may be blocked on its own disk. So both are
+    /// asked.
     pub(crate) async fn disk_delay(&self) -> Duration {
         let ask = |node: NodeId| async move {
             let report = timeout(HEAD_START, self.probes.as_ref()?.report_of(node)).await.ok()??;
@@ -149,16 +157,17 @@ impl Registry {
         one.max(other).unwrap_or_default()
     }
 
-    /// Runs `work` with a timeout, and returns `None` if it expires. The timeout is `limit`, plus
-    /// the delay of slow disks for each of `replies` sequential replies from a quorum.
+    /// Runs `work` with a timeout, and returns `None` if it expires. `replies` is the number of
+    /// sequential round trips to a quorum that `work` needs. The timeout is `limit`, plus `replies`
+    /// times `disk_delay`.
     pub(crate) async fn within<T>(
         &self,
         limit: Duration,
         replies: u32,
         work: impl Future<Output = T>,
     ) -> Option<T> {
-        // The delay is read only after `limit`, because idle disks are found to be slow only once
-        // the work uses them.
+        // Read the disk delay only after `limit` has passed. An idle cluster doesn't know that its
+        // disks are slow until `work` has made it use them.
         let expiry = async {
             sleep(limit).await;
             sleep(replies * self.disk_delay().await).await;
@@ -199,8 +208,8 @@ impl Registry {
         self.known.borrow().list.by_number(self.number).cloned()
     }
 
-    /// The peer URLs in this member's flags, if the member list has a different URL at which the
-    /// member doesn't answer. Empty otherwise.
+    /// Normally empty. If this member doesn't answer at its listed URL, and its flags have other
+    /// peer URLs, returns the URLs in its flags.
     pub fn unlisted_urls(&self) -> Vec<String> {
         self.unlisted_urls.borrow().clone()
     }
@@ -209,8 +218,9 @@ impl Registry {
         self.unlisted_urls.send_replace(urls.into());
     }
 
-    /// Fills in the IDs, names and client URLs that running gateways report in their `cards`. Does
-    /// nothing if the list is replicated.
+    /// Fills in the members' IDs, names and client URLs from `cards`, which are the descriptions
+    /// that running gateways give of themselves. Does nothing if the list comes from a roster,
+    /// which already has this information.
     pub fn learn_from(&self, cards: impl Iterator<Item = Entry>) {
         self.known.send_if_modified(|known| {
             if known.is_replicated {
@@ -231,7 +241,8 @@ impl Registry {
     }
 
     /// Adopts the reported roster if it is newer than the known one. Returns whether the report is
-    /// usable: it must have a roster, and come from this member's cluster if the member has one.
+    /// valid, even if it isn't newer. A valid report has a roster and a cluster ID. If this member
+    /// already belongs to a cluster, the ID must be that cluster's.
     pub(crate) fn adopt(&self, reported: &Members) -> bool {
         let roster = &reported.rosters.now;
         let own = self.known.borrow().cluster;
@@ -242,8 +253,8 @@ impl Registry {
         self.known.send_if_modified(|known| {
             if roster.number >= known.roster {
                 let mut addresses = self.lock_addresses();
-                // Forget a former address that now belongs to another member, because that member
-                // would answer there.
+                // Forget the addresses of removed roles. Also forget a role's former address if it
+                // now belongs to another member, because the wrong member would answer there.
                 let list = MemberList::of(roster).unwrap_or_default();
                 addresses.retain(|(node, address)| {
                     let is_own = |member: &Entry| member.roles().iter().any(|(role, _)| role == node);
@@ -295,14 +306,16 @@ impl Registry {
         let cluster = self.file.with_node(node, address);
         let from = ClientId(host::random()).into();
         let reported = synod_link::fetch_members(&cluster, from, node, ACCEPTOR_TIMEOUT).await.ok()?;
-        // In a directory from release 0.1.1, the member record may not have the cluster's ID yet.
-        // The reply is therefore also compared with the cluster of the roles' data.
+        // `adopt` rejects another cluster's reply by the saved cluster ID, but a directory from
+        // release 0.1.1 may not have that ID yet. So also compare the reply with the cluster ID in
+        // the roles' data.
         let is_own = cluster.scope().affiliation().is_none_or(|server| server.id() == reported.cluster);
         (is_own && self.adopt(&reported)).then_some(reported.rosters)
     }
 
-    /// Sends `trailer` to a member's listed address, and returns the member's public facts. A
-    /// member of an earlier release answers without facts.
+    /// Makes a handshake with `member` at its listed address, and appends the request `trailer` to
+    /// it. Returns the facts that the member reveals to any process, such as the digest of its key.
+    /// Returns `None` if the member runs an earlier release, which sends no such facts.
     pub(crate) async fn call(
         &self,
         member: &Entry,
@@ -333,8 +346,9 @@ impl Registry {
         }
     }
 
-    /// Updates the list from this member's own roles. Unless its acceptor votes, also asks the
-    /// other members. The own roles are asked first, because all other known members may have left.
+    /// Updates the list from this member's own roles. A member that doesn't vote isn't notified of
+    /// changes, so it then also asks the other members. Its own roles are asked first, because all
+    /// other members in the old list may have left.
     pub(crate) async fn refresh(&self) {
         if !self.ask_own_roles().await {
             // If no quorum answers, the member keeps the newest list that it has seen.
@@ -368,16 +382,18 @@ impl Registry {
         replies.any(std::future::ready).await
     }
 
-    /// Checks with a quorum read that this member's list has every confirmed change. If so, the
-    /// caller can skip [`Registry::catch_up`], which opens new connections.
+    /// Checks with a quorum read whether this member's list has every acknowledged change. If it
+    /// has, there is no need for [`Registry::catch_up`], which costs more because it opens new
+    /// connections.
     pub async fn is_current(&self, client: &Client) -> bool {
         let is_replicated = self.known.borrow().is_replicated;
         let is_settled = |number: u64| number.max(self.known.borrow().roster) == self.settled.load(SeqCst);
         is_replicated && client.roster_number().await.is_ok_and(is_settled)
     }
 
-    /// Updates the list with every change that was confirmed before this call. Calls that arrive
-    /// during a read share the next read.
+    /// Updates the list with every change that was acknowledged before this call. If a read of the
+    /// roster is already in progress, it may be too old, so the call waits for the next read. All
+    /// waiting calls share that read.
     pub async fn catch_up(&self) {
         let request = self.requests.fetch_add(1, SeqCst);
         let mut served = self.served.lock().await;
@@ -388,8 +404,9 @@ impl Registry {
         }
     }
 
-    /// Queries the acceptors until a quorum of the newest roster's acceptors reports that roster,
-    /// and returns it. Each acceptor is queried both directly and through other members.
+    /// Waits until the newest roster is settled, and returns it. This queries the acceptors
+    /// repeatedly, until a quorum of that roster's acceptors reports the roster. Each acceptor is
+    /// queried both directly and through other members.
     pub(crate) async fn settled(&self) -> Rosters {
         let began = Instant::now();
         let ask = |(node, address): (NodeId, String), is_relayed: bool, pause: Option<Duration>| async move {
@@ -409,7 +426,7 @@ impl Registry {
         let mut recorded = BTreeMap::new();
         let mut newest: Option<Rosters> = None;
         loop {
-            // Each reply may have added addresses to query.
+            // A reply may have brought a newer roster, so start querying any new acceptors.
             for place in self.addresses().into_iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_)))
             {
                 if asked.insert(place.clone()) {

@@ -47,7 +47,8 @@ enum Fault {
     LateMount(Part, u32),
     /// The members get copies of their directories that lack acknowledged writes.
     OldCopy,
-    /// Another host runs with the first member's configuration, and perhaps a copy of its data.
+    /// Another host runs with the first member's configuration. It has either a copy of that
+    /// member's data, or no data.
     Clone {
         has_data: bool,
     },
