@@ -20,7 +20,7 @@ use crate::like_etcd::home::Stage;
 use crate::like_etcd::{Member, MemberConfig};
 pub use crate::machine::Removed;
 use crate::machine::{Action, End, Event, Machine, Reason, Task};
-use crate::wait::Waiting;
+use crate::wait::{ACCEPTOR_TIMEOUT, Waiting};
 
 /// How long the other initial members may take to answer when a cluster is being restored. Members
 /// that take longer are logged as missing.
@@ -125,6 +125,12 @@ pub fn run_like_etcd(
                 Ok(Some(End::Retry)) => member.finish(Ok(())).await?,
                 Ok(Some(End::Reopen)) => {
                     member.abandon().await?;
+                    tokio::select! {
+                        biased;
+                        () = &mut stop => return Ok(()),
+                        () = directory.until_settled() => {}
+                    }
+
                     // Release the old lock before taking the new one, because the path may still
                     // lead to the same directory.
                     drop(directory);
@@ -256,6 +262,10 @@ async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
         }
         (Task::Start(Some(origin)), Server::Flags(member)) => {
             Box::pin(member.start(origin)).await?.map_or_else(Event::Blocked, Event::Started)
+        }
+        (Task::Count, Server::Flags(member)) => {
+            let silent = Box::pin(member.founder().call_roll(ACCEPTOR_TIMEOUT)).await;
+            Event::Counted { all_answer: silent.is_none() }
         }
         (Task::CallRoll, Server::Flags(member)) => {
             Box::pin(member.founder().call_roll(ROLL_CALL_TIMEOUT))

@@ -84,6 +84,10 @@ pub(crate) enum Event {
     /// The first roles have started.
     Started(Started),
     Surveyed(Founding),
+    /// The result of [`Task::Count`].
+    Counted {
+        all_answer: bool,
+    },
     /// A running cluster has connected to this empty server, and regards it as one of its members.
     Claimed(Box<Claim>),
     Loaded,
@@ -132,6 +136,8 @@ pub(crate) enum Task {
     Start(Option<Origin>),
     /// Logs the initial members that don't answer promptly.
     CallRoll,
+    /// Finds out whether all initial members answer.
+    Count,
     /// Determines the progress of the formation.
     Survey,
     /// Saves in the home that the other members run a cluster without this member's disk.
@@ -277,10 +283,15 @@ impl Machine {
 
             (Forming(_), Event::Timer) => tasks([Task::Survey]),
             (Forming(_), Event::Surveyed(founding)) => self.on_surveyed(now, founding),
+            (Forming(_), Event::Counted { all_answer }) => {
+                let delay = self.intent().heal_after.unwrap_or_default();
+                let wait = self.rejoin.on_empty_round(now, delay, all_answer);
+                vec![wait.map_or(Action::Do(Task::Survey), Action::Wait)]
+            }
             (Forming(forming), Event::Claimed(claim)) => {
                 forming.listens_until = now + self.roles.listening_time.unwrap_or_default();
-                if claim.has_other_members && self.intent.as_ref().is_some_and(|it| it.heal_after.is_some()) {
-                    self.rejoin.note_other_members();
+                if self.intent.as_ref().is_some_and(|it| it.heal_after.is_some()) {
+                    self.rejoin.note_claim(&claim);
                 }
                 forming.claim = Some(claim);
                 tasks([Task::AwaitClaim])
@@ -516,7 +527,7 @@ impl Machine {
         self.rejoin.note_voters(report, &home.record.known.list);
 
         // The member stays in `Forming` while it waits, with its empty acceptor running. If an
-        // operator wipes all other members too, they need that acceptor to form a new cluster.
+        // operator wipes all other members too, they need its answer to form a new cluster.
         match self.wait_for_volume(now, report) {
             Some(why) => vec![Action::Do(Task::NoteLeftOut), Action::Wait(why)],
             None => {
@@ -526,8 +537,8 @@ impl Machine {
         }
     }
 
-    /// Waits instead of forming a cluster. The initial members are empty, but this member has
-    /// learned that its cluster has further members, which may still be running.
+    /// Waits instead of forming a cluster. No initial member reports one, but this member remembers
+    /// that its cluster exists.
     fn refuse_formation(&mut self) -> Vec<Action> {
         let State::Forming(forming) = &mut self.state else { unreachable!("the caller has matched it") };
 
@@ -539,7 +550,8 @@ impl Machine {
                 warn_of_no_healing("--initial-cluster lists no other member");
                 self.stop(Reason::LostVote(Loss::Claimed(claim), self.own(), Others::NotAsked))
             }
-            _ => vec![Action::Wait(Wait::OtherMembers)],
+            _ if self.rejoin.has_other_members() => vec![Action::Wait(Wait::OtherMembers)],
+            _ => tasks([Task::Count]),
         }
     }
 

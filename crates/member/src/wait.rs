@@ -45,6 +45,12 @@ pub(crate) enum Wait {
          this member"
     )]
     OtherMembers,
+    #[error(
+        "all members of this cluster have empty data directories. Check that their volumes are mounted. Otherwise they form a \
+         new, empty cluster in {} s. To form it now, restart each member that logs this",
+        .0.as_secs() + 1
+    )]
+    AllEmpty(Duration),
     #[error("the members of --initial-cluster don't tell their cluster: {0}")]
     SilentSeeds(String),
     #[error("the members of --initial-cluster don't tell their cluster: no quorum answers")]
@@ -82,7 +88,14 @@ impl Wait {
     /// doesn't restart the member. A restart would begin the `heal_after` delay again, and erase
     /// what the member has learned about its cluster.
     pub(crate) fn extends_startup(&self) -> bool {
-        matches!(self, Wait::OwnAcceptor | Wait::HealDelay(_) | Wait::OtherMembers | Wait::NoQuorumToHeal(_))
+        matches!(
+            self,
+            Wait::OwnAcceptor
+                | Wait::HealDelay(_)
+                | Wait::AllEmpty(_)
+                | Wait::OtherMembers
+                | Wait::NoQuorumToHeal(_)
+        )
     }
 }
 
@@ -107,7 +120,7 @@ impl Waiting {
         }
 
         match why {
-            Wait::HealDelay(left) => HEAL_POLL.min(*left),
+            Wait::HealDelay(left) | Wait::AllEmpty(left) => HEAL_POLL.min(*left),
             Wait::Unformed | Wait::OtherMembers | Wait::Obstacle(_) | Wait::NoQuorumToHeal(_) => HEAL_POLL,
             _ => (waited / 8).clamp(Duration::from_millis(5), Duration::from_millis(500)),
         }

@@ -12,6 +12,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use synod_console::local_cluster;
@@ -20,6 +21,7 @@ use synod_operator::membership::parse_node;
 use synod_protocol::Cluster;
 use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::member_key::MemberKey;
+use tokio::time::sleep;
 use tracing::info;
 
 use super::certificates::{CLIENT_TLS_DIR, PEER_TLS_DIR};
@@ -47,6 +49,8 @@ const OWN_FILES: [&str; 8] = [
 /// The file in which `--force-new-cluster` saves the member's old state. It is deleted once the new
 /// cluster has been loaded from it.
 pub(crate) const RESCUE_FILE: &str = "recovered";
+/// How long a directory must stay unchanged before a waiting member starts from it.
+const SETTLE_TIME: Duration = Duration::from_secs(4);
 
 /// A data directory that this process has locked.
 pub(crate) struct DataDirectory {
@@ -77,6 +81,16 @@ pub(super) fn refuse_native_data(path: &Path) -> Result<()> {
     Ok(())
 }
 
+/// The latest change time of `path` and of everything below it, in seconds and nanoseconds.
+fn last_change(path: &Path) -> Option<(i64, i64)> {
+    let own = fs::metadata(path).ok().map(|it| (it.ctime(), it.ctime_nsec()));
+
+    // Symbolic links may form a cycle, or lead to unrelated files.
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let entries = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_symlink()));
+    entries.map(|entry| last_change(&entry.path())).fold(own, Ord::max)
+}
+
 impl DataDirectory {
     pub(crate) fn lock(config: &MemberConfig) -> Result<DataDirectory> {
         let path = config.data_dir.clone();
@@ -97,6 +111,22 @@ impl DataDirectory {
             (Ok(found), Ok(locked)) => (found.dev(), found.ino()) != (locked.dev(), locked.ino()),
             // An error other than "not found" doesn't prove that the directory was replaced.
             (found, _) => found.is_err_and(|error| error.kind() == ErrorKind::NotFound),
+        }
+    }
+
+    /// Waits until nothing at the path has changed for `SETTLE_TIME`. A copy or a restore takes a
+    /// while, and a start in the middle of it would read only a part of the data.
+    pub(crate) async fn until_settled(&self) {
+        let mut before = last_change(&self.path);
+        loop {
+            synod_console::still_starting();
+            sleep(SETTLE_TIME).await;
+
+            let after = last_change(&self.path);
+            if after == before {
+                return;
+            }
+            before = after;
         }
     }
 

@@ -2,21 +2,23 @@
 //!
 //! Normally, such a member exits. That exit is also a safeguard, because a member that stays down
 //! can't form a second, empty cluster. With the setting `heal_after`, the member instead waits for
-//! that long, and then rejoins with a new disk. To keep the safeguard, it remembers whether its
-//! cluster has members that aren't in `--initial-cluster`. If so, it refuses to form a cluster.
+//! that long, and then rejoins with a new disk. To keep the safeguard, it remembers that its
+//! cluster exists, and refuses to form another one.
 //!
 //! For example, m1 and m2 form a cluster, which grows to five members. Then m1 and m2 lose their
 //! disks, and restart with an `--initial-cluster` that lists only the two of them. The other three
 //! connect to them, but a partition soon cuts those three off. From then on, only the memory of
 //! those connections keeps m1 and m2 from forming a new cluster.
 //!
-//! The members that are in `--initial-cluster` needn't be remembered. A formation requires each of
-//! them to answer that it is empty, so one that is unreachable already prevents it.
+//! Silence never erases that memory. The member forgets its cluster only if all of the cluster's
+//! members are in `--initial-cluster`, and all of them keep answering that they are empty. They
+//! must do so for `heal_after`, because their volumes may only be mounted late.
 
 use std::time::Duration;
 
 use synod_protocol::advice::Deployment;
 
+use crate::composition::Claim;
 use crate::member_list::{MemberList, Report};
 use crate::wait::Wait;
 
@@ -25,23 +27,55 @@ use crate::wait::Wait;
 pub(super) struct Rejoin {
     /// When a quorum first confirmed that this member is a voter.
     confirmed_at: Option<Duration>,
-    /// Whether the cluster has members that aren't in `--initial-cluster`.
+    /// Whether this member has heard from a cluster that lists it.
+    knows_cluster: bool,
+    /// Whether that cluster has members that aren't in `--initial-cluster`.
     has_other_members: bool,
+    /// Since when all initial members have answered that they are empty.
+    all_empty_since: Option<Duration>,
 }
 
 impl Rejoin {
-    /// Whether the cluster may still exist although all initial members are empty.
+    /// Whether this member must not form a cluster, because its old one may still exist.
     pub(super) fn forbids_formation(&self) -> bool {
+        self.knows_cluster
+    }
+
+    /// Whether the old cluster has members that this one can't ask.
+    pub(super) fn has_other_members(&self) -> bool {
         self.has_other_members
     }
 
-    /// Records a connection from a cluster that has members outside `--initial-cluster`.
-    pub(super) fn note_other_members(&mut self) {
-        self.has_other_members = true;
+    /// Records a connection from a cluster that lists this member.
+    pub(super) fn note_claim(&mut self, claim: &Claim) {
+        self.knows_cluster = true;
+        self.has_other_members |= claim.has_other_members;
+        self.all_empty_since = None;
+    }
+
+    /// Records a round in which no initial member reported a cluster. Returns why this member still
+    /// can't form one, or `None` once all of them have answered for `delay`.
+    pub(super) fn on_empty_round(
+        &mut self,
+        now: Duration,
+        delay: Duration,
+        all_answer: bool,
+    ) -> Option<Wait> {
+        if !all_answer {
+            self.all_empty_since = None;
+            return Some(Wait::NoQuorumToHeal(Deployment::LikeEtcd));
+        }
+
+        let left = delay.saturating_sub(now - *self.all_empty_since.get_or_insert(now));
+        self.knows_cluster = !left.is_zero() || self.has_other_members;
+        self.knows_cluster.then_some(Wait::AllEmpty(left))
     }
 
     /// Records whether the reported cluster has voters that aren't among the `initial` members.
     pub(super) fn note_voters(&mut self, report: &Report, initial: &MemberList) {
+        self.knows_cluster = true;
+        self.all_empty_since = None;
+
         let is_other = report.known.list.voters().any(|voter| initial.at(&voter.peer_urls).next().is_none());
 
         // Only a report from a quorum may clear the flag. A minority may have an outdated list,
@@ -62,8 +96,9 @@ impl Rejoin {
         (!left.is_zero()).then_some(Wait::HealDelay(left))
     }
 
-    /// Restarts the delay. `has_other_members` is kept.
+    /// Restarts both delays. The memory of the cluster is kept.
     pub(super) fn reset_delay(&mut self) {
         self.confirmed_at = None;
+        self.all_empty_since = None;
     }
 }

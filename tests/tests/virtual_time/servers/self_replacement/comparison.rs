@@ -43,8 +43,8 @@ enum Part {
 enum Fault {
     Wipe(Part),
     Corrupt,
-    /// The members start this many seconds before the volume is mounted.
-    LateMount(Part, u32),
+    /// The members start before the volume is mounted, and clients write meanwhile.
+    LateMount(Part),
     /// The members get copies of their directories that lack acknowledged writes.
     OldCopy,
     /// Another host runs with the first member's configuration. It has either a copy of that
@@ -98,7 +98,7 @@ impl History {
             let part = *[Part::Everything, Part::Everything, Part::Acceptor].choose(random).unwrap();
             let fault = match random.random_range(0..12) {
                 0..3 => Fault::Wipe(part),
-                3..5 => Fault::LateMount(part, random.random_range(1..HEAL_AFTER.as_secs() as u32)),
+                3..5 => Fault::LateMount(part),
                 5 => Fault::Corrupt,
                 6 => Fault::OldCopy,
                 7 => Fault::Clone { has_data: random.random() },
@@ -226,9 +226,12 @@ impl Play {
                 group.lose(index, Loss::Everything);
                 copy(&directory.with_extension("old"), &directory);
             }),
-            Fault::LateMount(part, seconds) => {
+            Fault::LateMount(part) => {
                 restart_with(&|index| drop(fs::rename(path(index, part), volume(index))));
-                sleep(seconds * SECOND).await;
+                sleep(HEAL_AFTER - 3 * SECOND).await;
+                let label = format!("unmounted{}", self.acknowledged.borrow().len());
+                self.write(&label).await;
+
                 for index in victims.iter().copied().filter(|index| volume(*index).exists()) {
                     let target = path(index, part);
                     let _ = fs::remove_dir_all(&target);
@@ -315,9 +318,20 @@ fn members_that_wait_for_a_replacement_notice_their_volumes() {
     for_seeds(async || {
         let cases = [(Part::Everything, "existing"), (Part::Everything, "new"), (Part::Acceptor, "new")];
         let (part, state) = cases[each_of("CASE", &[0, 1, 2])];
-        let steps = vec![Step(Fault::LateMount(part, 5), vec![1, 2], 1)];
+        let steps = vec![Step(Fault::LateMount(part), vec![1, 2], 1)];
         let history = History { state, ..in_etcd_mode(Restarts::AfterEveryExit, (3, 3), steps) };
         assert_eq!(history.compare().await, Outcome::Serves);
+    });
+}
+
+#[test]
+fn s13_a_waiting_founder_forms_no_cluster_with_members_whose_volumes_are_late() {
+    for_seeds(async || {
+        let steps = vec![
+            Step(Fault::Wipe(Part::Everything), vec![0], 1),
+            Step(Fault::LateMount(Part::Everything), vec![1, 2], 1),
+        ];
+        assert_eq!(in_etcd_mode(Restarts::AsShipped, (3, 3), steps).compare().await, Outcome::Serves);
     });
 }
 
