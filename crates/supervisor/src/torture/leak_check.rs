@@ -1,5 +1,5 @@
 //! The torture test's final check for resource leaks. It tests the invariant that queues and memory
-//! stay bounded (I14 in `tests/README.md`).
+//! stay bounded (I14 in `specification.md`).
 //!
 //! The check runs after all clients have disconnected and all keys are deleted. Each process must
 //! then be within fixed limits on memory, disk, descriptors, threads and sessions. The limits don't

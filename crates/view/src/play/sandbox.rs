@@ -447,7 +447,7 @@ impl Sandbox {
 
     /// Records the value of `vote` as chosen if a quorum has voted at its ballot in its slot.
     /// Panics if a different value is already chosen there, unless the lesson has injected a bug.
-    /// (S1 to S6 in the message are the safety rules of Paxos, as listed in `tests/README.md`.)
+    /// (S1 to S6 in the message are the safety rules of Paxos, as listed in `specification.md`.)
     fn note_chosen(&mut self, vote: &Vote) {
         let needed = if self.cast.two_phase { 1 } else { self.cluster.quorums.phase2() };
         if self.is_won(vote.slot, vote.ballot) || self.voters(vote.slot, vote.ballot).len() < needed {
