@@ -30,8 +30,7 @@ pub struct RoleReport {
     pub status: Status,
     /// The rosters that the role knows.
     pub rosters: Rosters,
-    /// How much longer a quorum takes to vote because of slow disks. Proposers and learners report
-    /// this.
+    /// The time that slow disks add to a quorum's votes. Proposers and learners report this.
     #[doc(hidden)]
     pub disk_delay: Duration,
     /// The duration of a sync at each acceptor that has reported a slow disk.
@@ -100,15 +99,17 @@ impl Examiner {
                 // In a one-way partition, the acceptor hears the leader, but the leader doesn't
                 // receive its votes. Unanswered pings reveal this. The vote stops counting one
                 // election timeout after the last reply to a ping, just as it does when the leader
-                // is silent.
+                // is silent. That reply arrived about `STEADY_PING_INTERVAL` before the unanswered
+                // ping was sent.
                 let timeout = Duration::from_millis(network.cluster().tuning.election_timeout_ms);
                 let overdue = network.unanswered_for(now, leader).checked_sub(timeout);
                 let uncounted = overdue.map_or(Duration::ZERO, |overdue| overdue + STEADY_PING_INTERVAL);
                 self.counted_at = Some(now.saturating_sub(uncounted));
 
-                // Don't wait for the connection to time out, because that timeout doubles after a
-                // partition, and then exceeds the grace period. Do allow extra time for a slow
-                // sync, because the acceptor can't read the reply to its ping while it syncs.
+                // Report the problem although the connection is still open. The connection's
+                // timeout doubles when a silent peer comes back, so it may exceed the grace period.
+                // Allow extra time for a slow sync, because the acceptor can't read the reply to
+                // its ping while it syncs.
                 return (uncounted > HEALTH_GRACE + network.slow_sync()).then_some(NO_LEADER);
             }
             Ok(_) => NO_LEADER,
@@ -201,7 +202,7 @@ impl Condition {
         self.troubles.push((node, kind.because(format!("{node} isn't ready: {reason}"))));
     }
 
-    /// How much longer a quorum takes to vote because of slow disks.
+    /// The time that slow disks add to a quorum's votes.
     #[doc(hidden)]
     pub fn disk_delay(&self) -> Duration {
         self.disk_delay
@@ -218,9 +219,9 @@ impl Condition {
         counted.map(|(_, trouble)| trouble.reason.clone()).collect()
     }
 
-    /// The reasons why the cluster can't rely on this server, excluding etcd's NOSPACE and CORRUPT
-    /// alarms. Roles that aren't in the roster are ignored, because they have yet to join or were
-    /// removed.
+    /// The reasons why the cluster can't rely on this server. Problems of the kinds `NoSpace` and
+    /// `Corrupt` are left out, because they are reported as etcd's alarms. Roles that aren't in the
+    /// roster are ignored, because they have yet to join or were removed.
     pub fn defects(&self) -> Vec<String> {
         let roster = &self.rosters.now;
         self.reasons(|node, kind| {

@@ -93,7 +93,8 @@ pub(crate) struct EventLoop<R: Role, D> {
     examiner: Examiner,
     /// `None` if the role has no data directory.
     scrubber: Option<Scrubber>,
-    /// The random ids of the latest starts (see `starts.rs`). Only a server's acceptor has any.
+    /// A random id for each recent start of the server from this data directory. Peers use the ids
+    /// to tell the directory from an old copy of it. Empty unless the role is a server's acceptor.
     starts: Starts,
     watchdog: Watchdog,
     /// The cluster that this role's server belongs to. `None` outside a server that stores data.
@@ -159,8 +160,9 @@ where
     /// Sets the data directory that the loop monitors, and in which it records the cluster version.
     pub(crate) fn set_data_dir(&mut self, data: Option<DataDir>) {
         if let (Some(data), Some(_), NodeId::Acceptor(_)) = (&data, &self.server, self.process.network.node) {
-            // Start even if the disk is full. The start ids only help peers to accept this
-            // directory after they have seen an old copy of it, so it is safe to have none.
+            // Start even if the ids can't be written, as on a full disk. That is safe: without ids,
+            // peers can't tell this directory from an old copy that they have seen, and refuse
+            // both.
             self.starts = starts::add(&data.directory()).unwrap_or_default();
         }
         self.data = data;
@@ -204,7 +206,8 @@ where
         self.recorded_version = recorded;
 
         // The file may be left over from another cluster, and its version must not upgrade the
-        // cluster that this role joins. So trust it only if the role's data already has a cluster.
+        // cluster that this role joins. So trust the file only if the role's data already belongs
+        // to a cluster.
         let has_cluster = self.process.role.stored_cluster().is_some();
         let version = if has_cluster { version.max(recorded) } else { version };
         version.into_iter().for_each(|version| self.process.network.raise_cluster_version(version));
@@ -223,7 +226,7 @@ where
 
     /// Disconnects the peers that don't support the raised cluster version, and records the
     /// version. Call this before sending the batch, so that no learner gets a slot that it can't
-    /// apply (S7).
+    /// apply (rule S7 of the specification).
     #[cold]
     fn raise_cluster_version(&mut self, now: Duration) -> Result<(), Halt> {
         self.version = self.process.network.cluster_version();
@@ -499,8 +502,10 @@ where
         if let Some(server) = &self.server
             && let Some(own) = Profile::of(&self.process.network.members())
         {
-            // If the role has newly joined a cluster, a server without a cluster adopts that one.
-            // Otherwise only update the roster: `server_cluster.rs` handles clusters found on disk.
+            // Tell the server about the role's cluster. `learn` only updates the roster that the
+            // server knows. `bind` also makes a server without a cluster adopt this one. A role
+            // that had a cluster at startup must not bind, because `server_cluster.rs` first
+            // compares the clusters in the server's data directories.
             if self.had_cluster { server.learn(&own) } else { server.bind(&own) }
         }
 
@@ -514,8 +519,10 @@ where
             self.transport.execute(command, |dialed| {
                 let network = &self.process.network;
                 let mut own = Introduction { starts: self.starts.clone(), ..network.introduction(dialed) };
-                // An acceptor never connects to a quorum. So when it replies to a peer, it sets
-                // `has_quorum` if it is voting for a connected leader.
+                // `has_quorum` tells the peer that this node is part of a working cluster. Other
+                // roles set it if they are connected to a quorum, but an acceptor has no lasting
+                // connections to other acceptors. So in its replies, it sets the flag if it votes
+                // for a connected leader.
                 if let (None, Some(vote)) = (dialed, self.process.role.votes_for()) {
                     own.has_quorum = vote.is_ok_and(|leader| network.is_connected(leader));
                 }
@@ -663,7 +670,8 @@ where
         let start = self.recorder.start();
 
         let mut batch = Effects::default();
-        // Reporting a disconnect makes the role cancel the client's earlier requests.
+        // Cancel the previous read, in case it hangs. A role cancels a client's requests when it is
+        // told that the client has disconnected.
         role.on_link(client, false, &mut batch);
         role.on_message(client, as_received(request), &mut batch).expect("every client may ask this");
         role.end_of_batch(&mut batch);
@@ -762,7 +770,8 @@ where
     }
 }
 
-/// Converts a request into the role's own message type. The request must contain no slot values.
+/// Converts a request into the role's own message type, by encoding and decoding it. The request
+/// must contain no slot values, because their bytes aren't copied.
 fn as_received<M: Payload>(message: &Message) -> M {
     let mut frame = Vec::new();
     wire::encode_frame(message, &mut frame, &mut |_| {});

@@ -24,7 +24,8 @@ pub(crate) fn current() -> FailureDomain {
 /// as a separate host. Returns `None` on systems other than Linux, which lack these files.
 fn host_id() -> Option<u128> {
     // Prefer the boot id. The sandbox of Synod's systemd units hides it, so fall back to the
-    // machine id. Add the host name to that id, because cloned images may share a machine id.
+    // machine id. Hosts that were cloned from one image may share a machine id, so add the host
+    // name.
     let machine = fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .or_else(|_| fs::read_to_string("/etc/machine-id").map(|id| id + &own_name()));
     let network = fs::read_link("/proc/self/ns/net").ok()?;

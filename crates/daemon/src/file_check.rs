@@ -124,8 +124,9 @@ impl FileCheck {
     }
 
     pub(crate) fn report(&self, network: &Network) -> FileReport {
-        // Find the members that the cluster file lacks. That doesn't matter to an acceptor, which
-        // is dialed by the others, or in etcd mode, where the member updates its own file.
+        // Find the members whose addresses are missing or wrong in the cluster file. An acceptor
+        // doesn't need these addresses, because the others dial it. In etcd mode, the member
+        // updates the file itself.
         let needs_file = !matches!(network.node, NodeId::Acceptor(_))
             && Deployment::of(&network.cluster().name) != Deployment::LikeEtcd;
         let unlisted = match self.cluster.as_ref().map(Result::as_ref).transpose() {

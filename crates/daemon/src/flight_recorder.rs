@@ -155,9 +155,9 @@ impl FlightRecorder {
         });
 
         let (mut events, mut upto) = (Vec::new(), self.seq);
-        // Messages with clients' commands name no slot, so the filter drops them when a slot is
-        // requested. To show where a slot's commands came from, remember the last such message, and
-        // report it just before the next Accept.
+        // A request may ask for the events of one slot. `is_wanted` then rejects the messages that
+        // carry clients' commands, because they name no slot. To show where the slot's commands
+        // came from, remember the last such message, and report it just before the next Accept.
         let mut commands = None;
         for event in in_order {
             if !is_wanted(ask, event) {
@@ -246,8 +246,8 @@ impl FlightRecorder {
                 self.in_flight.pop_front();
             }
         } else if let MessageSummary::Prepare { .. } = summary {
-            // A Prepare means that this proposer has lost its leadership. Stop timing its slots,
-            // because another leader may have completed them.
+            // This proposer is sending a Prepare, so it is no longer the leader. Stop timing its
+            // slots, because another leader may have completed them.
             self.in_flight.clear();
         }
     }

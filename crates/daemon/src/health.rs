@@ -18,8 +18,8 @@ use synod_protocol::trace::histogram::DurationHistogram;
 use synod_protocol::{NodeId, Symptom};
 use tracing::{info, warn};
 
-/// How long a sync counts as recent. A symptom must also be absent for this long before its end is
-/// logged.
+/// A sync counts as recent for this long after it was measured. A symptom must also be absent for
+/// this long before its end is logged.
 const WINDOW: Duration = Duration::from_secs(5);
 /// A disk is slow if the median of the recent syncs takes this long.
 const SLOW_SYNC: Duration = Duration::from_millis(50);
@@ -32,8 +32,9 @@ const SLOW_LAG: Duration = Duration::from_millis(15);
 /// Each tick's lag is capped at this value, so that a single pause doesn't make a process count as
 /// slow.
 const MAX_LAG: Duration = Duration::from_millis(100);
-/// A process that is starved of CPU also waits for the CPU during its syncs. A sync that takes up
-/// to this many times the mean CPU wait therefore doesn't indicate a slow disk.
+/// A process that is starved of CPU has slow syncs even on a fast disk, because it also waits for a
+/// CPU during each sync. The watchdog measures how long it waits for a CPU itself. A sync indicates
+/// a slow disk only if it takes more than this many times the watchdog's mean wait.
 const WAITS_PER_SYNC: u32 = 4;
 /// A peer is slow if its round-trip time exceeds `2 * usual + SLOW_ROUND_TRIP_MARGIN`.
 const SLOW_ROUND_TRIP_MARGIN: Duration = Duration::from_millis(50);

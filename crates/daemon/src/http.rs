@@ -4,8 +4,9 @@
 //! The pages never contain keys or values. Probes need no authentication. Metrics are served only
 //! if the client is on this host, or uses TLS, or if the process runs with `--insecure`.
 //!
-//! HTTP has no port or thread of its own, so an answer shows that the process is working. A process
-//! that doesn't answer within a minute is stuck.
+//! HTTP has no port or thread of its own. It is served by the thread that accepts the peers'
+//! connections, so an answer shows that this thread isn't blocked. Synod's Kubernetes manifests
+//! consider a process stuck if `/livez` doesn't answer within a minute.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

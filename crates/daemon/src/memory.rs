@@ -8,9 +8,9 @@ use synod_protocol::cluster::Settings;
 
 /// The memory that a process needs apart from its responses.
 const BASE_MEMORY_BYTES: u64 = 64 << 20;
-/// The bytes of memory needed per byte of the response budget. The 3 limits responses to a third of
-/// the memory above `BASE_MEMORY_BYTES`. The 2 is there because a response's data is in memory
-/// twice while it is encoded.
+/// The memory above `BASE_MEMORY_BYTES` is divided by this number to get the response budget.
+/// Responses may use a third of that memory, and a response's data is in memory twice while it is
+/// encoded.
 const MEMORY_PER_DATA_BYTE: u64 = 3 * 2;
 /// The smallest response budget. It is large enough for the largest value.
 const MIN_BUDGET_BYTES: u64 = 8 << 20;

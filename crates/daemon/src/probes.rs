@@ -81,8 +81,9 @@ impl Probes {
     /// Called at shutdown. Checks the acceptor's journal, and waits for the repair of any corrupt
     /// file. The repair needs the other roles, so call this before they stop.
     ///
-    /// This is done only in a cluster that can't survive the failure of any acceptor. Such a
-    /// cluster couldn't replace an acceptor that fails to restart from a corrupt journal.
+    /// This is done only if the cluster needs every acceptor for a quorum. An acceptor can't
+    /// restart with a corrupt journal. The others would then lack the quorum that is needed to
+    /// replace it.
     pub(crate) async fn secure_journal(&self) {
         // Ask the proposer for the roster. The acceptor might be blocked on a slow disk, and would
         // delay the shutdown even in a cluster that needs no check.
@@ -114,8 +115,8 @@ impl Probes {
         let mut reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
 
         // A role that does several slow syncs in a row looks hung, as an acceptor does when it
-        // starts a new journal segment. So if slow syncs were reported, ask a busy role again, and
-        // wait for as long as four syncs take.
+        // starts a new journal segment. So if slow syncs were reported, ask a busy role again. Wait
+        // for as long as four of its syncs take, or for twice `disk_delay` if that is longer.
         for (index, role) in self.roles.iter().enumerate() {
             let delays = reports.iter().flatten().map(|report| {
                 let own_sync = report.slow_syncs.get(&role.node()).copied().unwrap_or_default();
@@ -146,9 +147,10 @@ impl Probes {
     /// Checks readiness, and fails with the reason for each role that isn't ready. A learner must
     /// also serve a linearizable read.
     pub async fn readiness(&self) -> Result<(), String> {
-        // A daemon counts as ready even if it is `Unreliable`. An acceptor is `Unreliable` whenever
-        // there is no leader to receive its votes. If that made it unready, a deployment that
-        // starts the proposers only after the acceptors are ready would deadlock.
+        // A daemon counts as ready even if it is `Unreliable`, which means that it answers, but the
+        // cluster couldn't count on it if another member failed. An acceptor is `Unreliable`
+        // whenever there is no leader to receive its votes. If that made it unready, a deployment
+        // that starts the proposers only after the acceptors are ready would deadlock.
         self.check(|kind| kind != TroubleKind::NoSpace && (kind != TroubleKind::Unreliable || self.is_server))
             .await
     }

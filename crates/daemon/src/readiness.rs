@@ -17,8 +17,8 @@ use synod_protocol::{ClientId, NodeId};
 use tokio::sync::oneshot;
 
 /// How long a probe waits for the read. `disk_delay` is the time that slow disks add to a quorum's
-/// reply. It counts twice, because the learner may wait first for a quorum read, and then for a
-/// write that is in progress.
+/// reply. The learner may wait for a quorum twice: first to learn the highest slot, and then for
+/// that slot to be chosen.
 pub(crate) fn read_timeout(disk_delay: Duration) -> Duration {
     Duration::from_secs(1) + 2 * disk_delay
 }

@@ -46,9 +46,11 @@ const NOTIFY_INTERVAL: Duration = Duration::from_millis(500);
 pub struct RolePort {
     /// The listening sockets.
     pub port: Port,
-    /// The roles behind the port, of which there must be at least one. Each role has an address.
-    /// When this process dials the role at that address, the connection uses memory instead of a
-    /// socket. With `None`, that applies to any address.
+    /// The roles behind the port, each with its address. There must be at least one role.
+    ///
+    /// When this process dials one of these roles at its address, the connection uses memory
+    /// instead of a socket. If the address is `None`, every connection from this process to the
+    /// role uses memory.
     pub roles: BTreeMap<NodeId, Option<String>>,
 }
 
@@ -156,8 +158,9 @@ impl RoleSet {
         self.reception.hellos()
     }
 
-    /// Allows connections from the hosts of `cluster`'s members. Hosts are checked only if the
-    /// server uses certificates that were given with etcd's flags.
+    /// Allows connections from the hosts of `cluster`'s members. This matters only if the server's
+    /// certificates were configured with etcd's flags, such as `--peer-cert-file`. A peer's
+    /// certificate is then checked against its host in `cluster`.
     pub fn admit_hosts_of(&self, cluster: Cluster) {
         self.reception.set_cluster(cluster);
     }

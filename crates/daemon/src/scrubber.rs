@@ -138,7 +138,8 @@ impl Scrubber {
 
     fn finish(&mut self, now: Duration, files: u64, bytes: u64) {
         // The interval begins when a scrub ends. Otherwise long scrubs would follow each other
-        // without a pause, and operators and repairing peers would never see a scrub as finished.
+        // without a pause, and a scrub would always seem to be running. Operators wait for a scrub
+        // to finish, and so does a learner that wants to repair its state from this one.
         self.pass = None;
         self.due_at = self.due_at.min(now.saturating_add(self.interval));
 

@@ -34,8 +34,8 @@ pub(crate) struct ServerCluster {
 }
 
 impl ServerCluster {
-    /// Starts a task that waits until this many `directories` have reported their clusters, and
-    /// then compares those clusters.
+    /// Starts a task that waits for each data directory to report its cluster, and then compares
+    /// those clusters. `directories` is the number of reports to expect.
     pub(crate) fn new(affiliation: Arc<Affiliation>, directories: usize) -> ServerCluster {
         let (reports, received) = mpsc::unbounded_channel();
         let compared = Arc::new(Semaphore::new(0));

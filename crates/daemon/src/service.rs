@@ -1,7 +1,8 @@
 //! `Service`: a role that has loaded its data and is ready to run. The role's type is erased.
 //!
 //! A daemon runs one service as its whole process. Another program, such as a test, can run a
-//! service as one task among others, without its own flags, signal handling or log.
+//! service as one task among others. The service then has no flags, signal handling or log of its
+//! own.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -4,8 +4,9 @@
 //! A read is timed from its arrival to its reply, and a list from its first page to its last.
 //!
 //! The learner can't time a write in that way, because writes go directly to the leader. Instead,
-//! the client times its writes, and reports the slow ones to the learner. If no such report is
-//! expected, the write is timed from the moment at which the leader proposed its slot.
+//! the client times its writes, and reports those that take at least `REPORTED_AFTER` to the
+//! learner. Faster writes, and those of old clients that send no reports, are timed from the moment
+//! at which the leader proposed their slot.
 //!
 //! Watches aren't timed. Waiting for a lock uses a watch, so it isn't timed either. Gateways time
 //! the requests of etcd clients themselves.
@@ -119,9 +120,9 @@ impl SlowRequests {
         }
     }
 
-    /// Stops timing a connection that turns out to be a gateway's, because it sends
-    /// `SerializableReads`. A connection whose certificate names a user is still timed, so that a
-    /// user can't escape the log by posing as a gateway.
+    /// Stops timing a gateway's connection, because the gateway times its requests itself. A
+    /// gateway identifies itself by sending `SerializableReads`. A connection whose certificate
+    /// names a user is still timed, so that a user can't escape the log by posing as a gateway.
     pub(crate) fn on_control(&mut self, from: NodeId, control: &Control) {
         if let (NodeId::Client(id), Control::SerializableReads) = (from, control)
             && self.0.get(&id).is_some_and(|client| client.user.is_empty())
@@ -237,8 +238,8 @@ impl Client {
     fn on_query(&mut self, now: Duration, query: &RangeQuery) {
         let operation = match query.want {
             QueryKind::Rights => "auth_list",
-            // The client library sends these queries by itself, for example while a watch waits.
-            // They aren't a user's requests, so they aren't timed.
+            // A query with a limit of 0 or an empty range comes from the client library itself, for
+            // example while a watch waits. It isn't a user's request, so it isn't timed.
             _ if query.limit == 0 || query.keys.is_empty() => return,
             QueryKind::Leases => "lease_list",
             QueryKind::Count => "count",

@@ -42,12 +42,14 @@ struct Socket {
     _reader: AbortOnDrop,
 }
 
-/// A connection that the role can't use yet, because the `Process` hasn't opened it.
+/// A connection that the role can't use yet. The `Process` makes it usable with
+/// `HostCommand::Open`, after the handshake.
 enum Pending {
     /// An outbound connection that waits for the reply to its greeting (its first frame).
     Dialing { _task: AbortOnDrop },
-    /// An inbound connection that waits for this side to reply to its greeting. The `Hello` is
-    /// present if the greeting is a hello, which asks for a lasting connection.
+    /// An inbound connection that waits for this side to reply to its greeting. The greeting is
+    /// either a `Hello`, which asks for a lasting connection and is kept here, or a one-off
+    /// request.
     AwaitingReply(Box<PendingLink>, Option<Hello>),
     /// The hellos are exchanged, and the connection is being read.
     Established(Socket),

@@ -10,7 +10,8 @@
 //! may be down. Without the file, the acceptor would then run again.
 //!
 //! The file contains a description for the operator, followed by a `cause=` line. Releases up to
-//! 0.1.3 wrote no such line, and infer the cause from the first words of the description.
+//! 0.1.3 wrote no such line. For their files, the cause is inferred from the first words of the
+//! description.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -55,9 +56,11 @@ pub(crate) fn read(directory: &Path) -> Option<Halt> {
     }
 }
 
-/// Adds the file's path to the halt's text. The text mentions deleting the file only if another
-/// cluster has replaced the acceptor's cluster. In all other cases, the acceptor must never vote
-/// again.
+/// Adds the file's path to the halt's text.
+///
+/// If another cluster has replaced the acceptor's cluster, the text also says that the file can be
+/// deleted. The replacement may have been an accident, as in a rehearsal of a recovery. In all
+/// other cases, the acceptor must never vote again.
 fn with_file_path(directory: &Path, Halt { cause, fact }: Halt) -> Halt {
     let file = directory.join(FILE);
     cause.because(if cause == HaltCause::Displaced {

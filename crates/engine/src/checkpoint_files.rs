@@ -176,9 +176,9 @@ pub struct CheckpointFiles<D: Disk> {
     /// The state of the latest checkpoint, against which the next incremental one is computed.
     /// `None` if the next checkpoint must be full.
     latest: Option<DeltaBase<MemorySnapshot>>,
-    /// The state of the second-to-last checkpoint. If it is set, the next checkpoint is computed
-    /// against this state, and replaces the last file. It is set only if that file is small and the
-    /// chain is long.
+    /// The state of the second-to-last checkpoint. It is kept only if the chain is long and its
+    /// last file is small. The next checkpoint then stores the changes since this state, and
+    /// replaces that last file.
     before_latest: Option<DeltaBase<MemorySnapshot>>,
     /// The highest number that any checkpoint file in this directory has had.
     number: u64,

@@ -47,14 +47,15 @@ pub trait CheckpointWriter {
         Ok(false)
     }
 
-    /// Makes [`CheckpointWriter::tidy`] review the compactions that it has postponed. It runs them
-    /// if little was written since the last review. Call this a few times a minute.
+    /// Makes [`CheckpointWriter::tidy`] reconsider the compactions that it has postponed. They are
+    /// run if little was written since the previous call of this method. Call this a few times a
+    /// minute.
     #[doc(hidden)]
     fn request_review(&mut self) {}
 
-    /// Makes [`CheckpointWriter::tidy`] reclaim the space of old records immediately. It then sends
-    /// on `_reply` whether the disk had enough free space for that. If there is nothing to do,
-    /// `_reply` is dropped instead.
+    /// Makes [`CheckpointWriter::tidy`] reclaim the space of old records immediately. Afterwards,
+    /// `_reply` receives whether the disk had enough free space for that. If there is nothing to
+    /// do, `_reply` is dropped instead.
     #[doc(hidden)]
     fn request_defragmentation(&mut self, _reply: Sender<bool>) {}
 }

@@ -26,8 +26,7 @@ pub use crate::lsm::convert::{ConversionError, copy, prepare_store};
 pub use crate::lsm::room::{Room, room};
 pub use crate::lsm::stores::open_or_convert;
 
-/// The approximate number of additional bytes that a key takes in memory, compared with a
-/// checkpoint.
+/// A key takes about this many bytes more in memory than in a checkpoint file.
 const INDEX_BYTES_PER_KEY: u64 = 128;
 
 /// The kind of state that a learner's directory holds.
@@ -74,8 +73,8 @@ pub enum InMemory {
 }
 
 /// Like [`CheckpointFiles::open`], but gives up once the state takes more than `max_memory_bytes`.
-/// It also removes the files of an unfinished conversion. For that reason, daemons use it even if
-/// they have no memory limit.
+/// Unlike `open`, this also removes the files of an unfinished conversion, so daemons call it even
+/// if they have no memory limit.
 pub fn open_in_memory(
     mut locked: Directory,
     options: Options,

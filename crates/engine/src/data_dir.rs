@@ -29,10 +29,12 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// The format of a directory with these entries. An interrupted conversion leaves entries of
-    /// both formats. It first writes `owner`, then commits by giving the store its final name, and
-    /// then removes the checkpoints. So a store overrides checkpoints, and checkpoints override
-    /// `owner`.
+    /// The format of a directory with these entries.
+    ///
+    /// A conversion first writes the file `owner`, then commits by giving the store its final name,
+    /// and then removes the checkpoints. If it is interrupted, entries of both formats remain. So
+    /// if a store exists, leftover checkpoints are ignored. If only checkpoints and `owner` exist,
+    /// the conversion wasn't committed, and `owner` is ignored.
     pub(crate) fn of(names: &[String]) -> Option<Format> {
         if names.iter().any(|name| store_number(name.as_ref()).is_some()) {
             Some(Format::Store)

@@ -11,8 +11,8 @@
 //!
 //! - Optionally, all changes younger than a given age, unless a client has compacted them.
 //! - The revisions that a *list* (a paginated range read) in progress needs.
-//! - The changes that an archive hasn't saved yet. Only for these may the history take more than an
-//!   eighth of the disk.
+//! - The changes that an archive hasn't saved yet. This is the only reason for which the history
+//!   may take more than an eighth of the disk.
 //!
 //! No acknowledged write depends on these files, so no error here stops the learner. Pages stay in
 //! memory while they can't be written, and a slow writer slows the learner down. If a page is
@@ -106,8 +106,8 @@ type PageIndex = Vec<(u64, FrameHeader)>;
 
 #[derive(Default)]
 struct FileSet {
-    /// The segments, oldest first. A file may have extra data at its end, so each segment is read
-    /// only up to the history position at which the next one begins.
+    /// The segments, oldest first. A file may end with stale data, for example if it was recycled.
+    /// So each segment is read only up to the history position at which the next one begins.
     files: VecDeque<Segment>,
     /// The locations of some pages, in order. It covers only pages written since the last restart.
     sparse_index: VecDeque<(PageAddress, HistoryPosition)>,
@@ -117,8 +117,8 @@ struct FileSet {
     /// Backfilled pages from a peer that have not been written yet, newest first. They precede the
     /// segments.
     older: Vec<Page>,
-    /// Whether pages were dropped or refused for lack of space. Backfilling older pages is
-    /// pointless in that case.
+    /// Whether old pages were dropped, or fetched pages discarded, to stay within the history's
+    /// limits. Backfilling older pages is pointless in that case.
     is_full: bool,
     /// The numbers of the segments whose files are still to be removed.
     dropped: Vec<u64>,
@@ -139,14 +139,16 @@ struct FileSet {
     /// since 1970.
     warned_s: Option<u64>,
     backpressure: Backpressure,
-    /// How many times pages were dropped although they were young or still needed.
+    /// How many times pages were dropped early. Either the writer couldn't keep up, or the disk had
+    /// no space for pages that were younger than `min_age_s`, or that a list or an archive needed.
     truncations: u64,
     /// Whether the last read has failed.
     is_failing: bool,
     /// The position after the last page that was written to a segment.
     written_to: EntryOffset,
-    /// The segments that the running scrub (a background check for corruption) is reading. A number
-    /// is removed if a backfill reuses it, because a finding would then concern the old file.
+    /// The numbers of the segments that the running scrub (a background check for corruption) is
+    /// reading. A backfill may reuse the number of a dropped segment. The number is then removed
+    /// from this list, so that corruption in the old file isn't blamed on the new one.
     scrubbed: Vec<u64>,
     /// The paths of the files that reads have found corrupt, until `take_corrupt_files` returns
     /// them.
@@ -193,8 +195,9 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         numbers.sort_unstable();
         let mut file_set = FileSet { retention: Retention::read(&mut disk)?, ..FileSet::default() };
 
-        // Go through the segments from newest to oldest. Find the page that ends exactly at the
-        // checkpoint and has its state hash, and keep that page's segment and the older ones.
+        // Go through the segments from newest to oldest. Find the page that ends exactly after the
+        // slot `applied`, and whose header has the state hash `chain`. Keep that page's segment and
+        // the older ones.
         let (end, mut resume) = ((applied.next(), 0), None);
         for &number in numbers.iter().rev() {
             let file = disk.open(&segment_name(number))?;
@@ -213,8 +216,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             };
             let bytes = file.size()?;
             // The time at which this segment was written isn't stored. As an upper bound, use the
-            // time at which the next segment begins, or that segment's own bound if the time is
-            // unknown.
+            // time at which the next segment begins. If that is unknown too, use the next segment's
+            // `written_s`.
             let written_s = file_set.files.front().map_or(u64::MAX, |next| match next.from.time_us {
                 0 => next.written_s,
                 time_us => time_us.div_ceil(1_000_000),
@@ -284,8 +287,9 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         self.is_packing.store(version >= Some(ClusterVersion::V3), Relaxed);
     }
 
-    /// Makes the learner sleep, by calling `pause`, while the writer is far behind. Without that, a
-    /// single slot of deletes could append gigabytes at once, and pages would have to be dropped.
+    /// Makes the learner sleep, by calling `pause`, while the writer is far behind. The history
+    /// stores the old value of each deleted key, so a single slot with range deletes can append
+    /// gigabytes. Without the pauses, pages would then have to be dropped.
     #[must_use]
     pub fn pausing_with(self, pause: fn(Duration)) -> HistoryFiles<D> {
         HistoryFiles { pause, ..self }

@@ -69,11 +69,14 @@ pub(super) fn is_intact(bytes: &[u8]) -> bool {
     bytes == UNKNOWN || decode(bytes).is_some()
 }
 
-/// Writes the file at startup, with the text "unknown" if `version` is `None`. Without the file, a
-/// later start could mistake this release's data for that of an old release, and infer a wrong
-/// version from it.
+/// Writes the file at startup, with the text "unknown" if `version` is `None`.
+///
+/// Old releases didn't write this file, so a learner infers their cluster version from the other
+/// files in the directory. The presence of this file keeps a later start from mistaking this
+/// release's data for an old release's.
 pub(crate) fn mark(directory: &Path, version: Option<ClusterVersion>) {
-    // Ignore a failure, because the lock file also shows which release last used the directory.
+    // Ignore a failure. The lock file names the release that last used the directory, which also
+    // prevents that mistake.
     let _ = match version {
         Some(version) => write(directory, version),
         None => replace_file(directory, CLUSTER_VERSION_FILE, UNKNOWN),

@@ -44,8 +44,9 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
         let directory = Directory::open(path)?;
         let data = DataDir::adopt(node, path.join(LOCK))?;
 
-        // `known_version` was inferred from the old lock file, which has just been overwritten, so
-        // the next start can't infer it again. Record it before the recovery, which may fail.
+        // The caller inferred `known_version` from the lock file that an old release had left.
+        // Opening the directory has just overwritten that file, so the next start can't infer the
+        // version again. Record it before the recovery, which may fail.
         if known_version > version {
             cluster_version::mark(path, known_version);
         }

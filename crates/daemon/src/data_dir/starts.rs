@@ -1,9 +1,10 @@
 //! The file in an acceptor's directory that lists the server's latest [starts](Starts). Each start
 //! adds a random id.
 //!
-//! If an old copy of the directory is started by mistake, the copy gets an id that the original
-//! lacks. Peers can then tell the two apart. They refuse the copy, which has lost votes, but still
-//! accept the original (rule S12 of the specification).
+//! Suppose that an old copy of the directory is started by mistake. Peers see that its disk
+//! position is too low, and refuse it because it has lost votes (rule S12 of the specification).
+//! That start gave the copy an id that the original lacks. So the peers can keep refusing the copy,
+//! and still accept the original when it returns.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! The event loop's timer. It is a `timerfd` on Linux, and tokio's timer elsewhere.
 //!
 //! tokio's timer causes needless wake-ups. For most delays, it wakes the thread once just to move
-//! the timer to a finer level of its timer wheel. Setting the timer often wakes the thread too. In
-//! an idle process, these would be a fifth of all wake-ups.
+//! the timer to a finer level of its timer wheel. The call that sets the timer may wake the thread
+//! too. In an idle process, these would be a fifth of all wake-ups.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -44,8 +44,8 @@ impl Alarm {
         }
     }
 
-    /// Polls the alarm. It may fire too early, if it was previously set to a deadline that has
-    /// passed.
+    /// Polls the alarm. It may fire before its deadline, because `set` doesn't clear the
+    /// notification of an earlier deadline that has already passed.
     #[inline]
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match self {

@@ -52,8 +52,9 @@ where
         }
     }
 
-    /// Checks all of the role's files at once, and starts the repair of any corrupt file. Returns
-    /// true if nothing needs repair. This blocks the role, so it is used only during a shutdown.
+    /// Checks all of the role's files on this thread, and starts the repair of any corrupt file.
+    /// Returns true if nothing needs repair. This blocks the role, so it is used only during a
+    /// shutdown.
     pub(super) fn verify_files(&mut self) -> Result<bool, Halt> {
         if let Some(data) = &self.data
             && self.disk.unrepaired(&self.process.role).is_empty()

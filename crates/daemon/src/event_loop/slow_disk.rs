@@ -2,8 +2,9 @@
 //! tests.
 //!
 //! The event loop can't reply while it syncs, and under steady writes one sync follows another. A
-//! request would then wait for two syncs: the one in progress, and that of its own batch. This
-//! would affect every quorum read, and every round trip of a handshake.
+//! request would then wait for two syncs. First it waits for the sync in progress. Then it joins a
+//! batch with new votes, and its reply is sent only after those are synced. This would affect every
+//! quorum read, and every round trip of a handshake.
 //!
 //! So after a slow sync, the loop pauses its voting: it holds back the proposers' messages, and
 //! serves all other peers. For example, a sync of 800 ms is followed by a pause of 50 ms. Write

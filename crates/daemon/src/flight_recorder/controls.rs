@@ -34,7 +34,8 @@ pub(super) struct ControlRing(VecDeque<Run>);
 impl ControlRing {
     pub(super) fn record(&mut self, now_us: u64, peer: NodeId, is_sent: bool, control: &Control) {
         let Some(summary) = control.summary() else { return };
-        // All clients are recorded as one peer, because each connection has a random id.
+        // Record all clients as one peer. Their ids are random, so each new client would otherwise
+        // begin runs of its own.
         let peer = if let NodeId::Client(_) = peer { ClientId(0).into() } else { peer };
 
         let mut recent =

@@ -23,9 +23,9 @@ use tracing::{Span, warn};
 const TICK: Duration = Duration::from_millis(250);
 /// The mean time between two ticks while nothing looks slow.
 const CALM_TICK: Duration = Duration::from_secs(1);
-/// The loop counts as blocked if a tick is still unhandled after the watchdog has waited this many
-/// times for `TICK`. The watchdog counts its waits rather than the elapsed time, so that it doesn't
-/// warn after the whole process was suspended.
+/// The watchdog waits for the loop to handle a tick with a timeout of `TICK`. After this many
+/// timeouts in a row, the loop counts as blocked. Measuring the elapsed time instead would cause a
+/// false warning after the whole process was suspended.
 const BLOCKED_TICKS: u32 = 8;
 /// The time between two probes of the disk.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -148,9 +148,9 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
 /// Periodically syncs the lock file, and times the sync. This writes nothing, but waits for the
 /// device like any sync.
 ///
-/// The lock file is used because no data depends on it. Syncing a data file here could swallow an
-/// error that the role must see, since a failed sync of its data must end the process (rule S3 of
-/// the specification).
+/// The lock file is used because no data depends on it. The kernel may report a write error to only
+/// one sync, so syncing a data file here could hide the error from the role. The role must see it,
+/// because a failed sync of its data must end the process (rule S3 of the specification).
 fn probe(lock: &std::path::Path, state: &Weak<Mutex<Probe>>) {
     let Ok(file) = File::open(lock) else { return };
     let set = |probe| state.upgrade().map(|it| *it.lock().unwrap_or_else(PoisonError::into_inner) = probe);

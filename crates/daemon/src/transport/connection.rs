@@ -26,7 +26,8 @@ use tracing::warn;
 use crate::inbox::{Chore, InboxSender, Input, Peer};
 
 /// The minimum credit that a trace request or a control message uses. Such a request is small, but
-/// its reply may be this large, so it is charged for the reply.
+/// may cause a large reply. Charging it for the reply limits how many replies a peer can ask for at
+/// once.
 const REPLY_CREDIT_BYTES: usize = 64 << 10;
 
 /// A handle that aborts its task when it is dropped.
@@ -89,8 +90,8 @@ pub(crate) async fn read<M: Payload>(
     let window_bytes = window_bytes.min(u64::from(u32::MAX)).min(Semaphore::MAX_PERMITS as u64) as usize;
     let credit = &Arc::new(Semaphore::new(window_bytes));
     let acquire = |bytes: usize| async move {
-        // A frame larger than the window consumes all credit, so it waits until all earlier frames
-        // have been handled.
+        // `window_bytes` is the connection's total credit. A larger frame takes all of the credit,
+        // so it waits until all earlier frames have been handled.
         let bytes = bytes.min(window_bytes) as u32;
         match Arc::clone(credit).try_acquire_many_owned(bytes) {
             Ok(permit) => permit,

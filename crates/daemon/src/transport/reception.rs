@@ -28,8 +28,8 @@ const KEPT_HELLOS: usize = 32;
 
 /// The state that the handshakes at all ports of a process share.
 pub(crate) struct Reception {
-    /// The current cluster. If the certificates were given with etcd's flags, only the hosts of its
-    /// members may connect.
+    /// The current cluster. If the certificates were configured with etcd's flags, such as
+    /// `--peer-cert-file`, a peer's certificate is checked against its host in this cluster.
     cluster: Mutex<Arc<Cluster>>,
     /// The names of `--host-whitelist`.
     hosts: Arc<[String]>,
@@ -129,9 +129,10 @@ impl Reception {
         let waits_for_disk = disk_waits().contains_key(&role.node());
         let spawner = if waits_for_disk { None } else { role.loaded().await };
 
-        // Give the task only a weak reference to the socket, which it takes when it starts running.
-        // If the role's thread is stuck, the task neither runs nor gets dropped. A task that owned
-        // the socket would then keep it open after the handshake has timed out.
+        // The task gets only a weak reference to the socket, and takes ownership of the socket when
+        // it starts running. If the role's thread is stuck, the task neither runs nor gets dropped.
+        // Had it owned the socket from the start, the socket would stay open after the handshake
+        // has timed out.
         let socket = Arc::new(Mutex::new(Some(socket)));
         let offered = Arc::downgrade(&socket);
         let reception = Arc::clone(self);

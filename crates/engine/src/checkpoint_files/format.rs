@@ -33,8 +33,8 @@ const HEADER_BYTES: usize = 8 + 4 + 1 + 2 + 16 + 8 + 8 + 8;
 const FRAME_BYTES: usize = 4 + 8;
 const END: u32 = u32::MAX;
 const END_BYTES: usize = 16;
-/// The size of a disk block. Data is written in whole blocks, so that it can bypass the page cache.
-/// It won't be read again soon.
+/// The size of a disk block. Writes consist of whole blocks, so that they can bypass the page
+/// cache. Caching a checkpoint would be useless, because it won't be read again soon.
 const PAGE_BYTES: usize = 4 << 10;
 /// Data is buffered until it reaches this size, and is then written.
 const BUFFER_BYTES: usize = 64 << 10;

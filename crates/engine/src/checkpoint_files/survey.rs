@@ -1,6 +1,6 @@
 //! Estimates the size of the state in the memory engine's checkpoint files, without loading it.
-//! Only the first bytes of each file are read, and most of them aren't verified against a checksum.
-//! The result may therefore be wrong if a file is corrupt.
+//! Only the first bytes of each file are read, and only the file's header is verified against a
+//! checksum. The result may therefore be wrong if a file is corrupt.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -12,7 +12,8 @@ use synod_store::SnapshotHead;
 use super::format::peek;
 use crate::data_dir::{checkpoint_name, checkpoint_numbers, names};
 
-/// The number of bytes to read, which covers the file's header and its snapshot's header.
+/// The number of bytes to read. They cover the file's header and the `SnapshotHead` after it, which
+/// has the state's slot and number of keys.
 const HEAD_BYTES: u64 = 512;
 /// A lower bound on the bytes that one key takes in a file.
 const MIN_RECORD_BYTES: u64 = 32;

@@ -56,7 +56,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         }
 
         // Find the time of the newest fetched page that has a timestamp. If none has one, use the
-        // time of the following segment as an upper bound.
+        // time of the oldest existing segment, `next`, as an upper bound.
         let newest_s = file_set.older.iter().find_map(time_s).unwrap_or(next.written_s).min(now_s);
         let count = if next.number == 0 { 0 } else { self.count_kept(&file_set, newest_s, capacity, now_s) };
         file_set.is_full |= count < file_set.older.len();

@@ -14,8 +14,8 @@
 /// The limit on the queued bytes. The learner starts waiting at half of the limit. Once its budget
 /// is used up, it drops the oldest pages to stay within the limit.
 pub(super) const MAX_PENDING_BYTES: u64 = 64 << 20;
-/// The limit in a process with little memory. The largest possible change, with its old and its new
-/// value, fits into half of this limit.
+/// A process with little memory lowers the limit on the queued bytes, but not below this value. The
+/// largest possible change, with its old and its new value, fits into half of this value.
 pub(super) const MIN_PENDING_BYTES: u64 = 20 << 20;
 /// The length of one pause in the middle of a slot, in milliseconds.
 pub(super) const PAUSE_MS: u64 = 1;

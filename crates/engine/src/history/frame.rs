@@ -35,8 +35,8 @@ use super::if_exists;
 
 /// The magic number of a packed frame. Its last character is the format's version.
 const MAGIC: u64 = u64::from_le_bytes(*b"SYNODPG2");
-/// The size of three numbers. A packed frame begins with three numbers (its *prefix*), and each
-/// copy consists of three numbers.
+/// The size of three numbers. Each copy consists of three numbers. A packed frame also begins with
+/// three numbers, which are stored in `Frame::prefix`.
 const TRIPLE_BYTES: usize = 3 * 8;
 /// Shorter ranges aren't replaced by a copy, because each copy costs an extra read.
 const MIN_COPY_BYTES: Cap<usize> = Cap::size(512, 25..=60);
@@ -165,7 +165,8 @@ pub(super) struct Frame<'a> {
     pub(super) page: &'a Page,
     prefix: [u8; TRIPLE_BYTES],
     header: [u8; PageHeader::BYTES],
-    /// The ranges of the body that are written as literals, up to the last copy.
+    /// For each copy, the range of literals that precedes it in the body. The literals after the
+    /// last copy begin at `covered`.
     literals: Vec<Range<usize>>,
     /// The encoded copies.
     copies: Vec<u8>,
@@ -250,10 +251,13 @@ impl Packer {
         let (mut frame, PageHeader { from, to, bytes, .. }) = (Frame::plain(page, offset), page.head);
 
         // A page of small changes isn't worth scanning. Skipping it leaves stale entries in
-        // `values`, but those are ignored later because their metadata doesn't match.
+        // `values`. Those are harmless, because their metadata doesn't match the old value of a
+        // later change.
         //
-        // There is one exception: within a revision, a key may have the same metadata twice. So if
-        // a revision began on an earlier page, the rest of that revision is always scanned.
+        // There is one exception. A key that is deleted and created again within one revision can
+        // have the same metadata twice, with different values. A stale entry from that revision
+        // could then match. So if a revision began on an earlier page, the rest of that revision is
+        // always scanned.
         let is_worthwhile = bytes / (2 * MIN_COPY_BYTES.get() as u64) >= to.revision.0 - from.revision.0;
         let mut written = Vec::new();
         for (_, entry) in page.entries().take_while(|(at, _)| is_worthwhile || at.revision == from.revision) {
@@ -283,7 +287,7 @@ impl Packer {
     ) -> Option<u64> {
         let key = self.values.hasher().hash_one(key);
         let known = self.values.remove(&key);
-        // A newly created key isn't tracked, so keys that are never updated take no memory.
+        // Don't track a newly created key, so that keys that are never updated take no memory.
         let before = before?;
         let old_at = known.filter(|(stamp, _)| *stamp == before.stamp).map(|(_, source)| source);
 
