@@ -165,8 +165,9 @@ fn wraps_unknown(error: &(dyn std::error::Error + 'static)) -> bool {
 /// Converts a boxed error. An error of this crate becomes its usual variant, and any other error
 /// becomes `Aborted`.
 ///
-/// As an exception, the result is an unknown outcome if any error in the chain of `source`s is one.
-/// A wrapper that hides its cause, as a boxed `anyhow::Error` may, still becomes `Aborted`.
+/// If the error or any error in its chain of `source`s reports an unknown outcome, the result is an
+/// unknown outcome instead. `Aborted` would wrongly state that nothing was written. This check
+/// can't see through a wrapper that hides its cause, as a boxed `anyhow::Error` may.
 impl From<BoxError> for Error {
     fn from(error: BoxError) -> Error {
         fn unbox<E: std::error::Error + Into<Error> + 'static>(error: BoxError) -> Result<Error, BoxError> {

@@ -170,8 +170,9 @@ impl Client {
     /// Sends a write that is neither a put nor a transaction. Returns its outcome, and its
     /// *receipt*: the extra details that a gateway needs for an etcd response.
     ///
-    /// Only a client that acts on behalf of a user (even an anonymous one) gets receipts. There is
-    /// also no receipt if the learner runs release 0.1.1, or has skipped the write's slot.
+    /// A client gets receipts only if it was created by `Client::acting_for` with a user, who may
+    /// be anonymous. There is also no receipt if the learner runs release 0.1.1, or if it installed
+    /// a snapshot instead of applying the write's slot.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {

@@ -116,9 +116,10 @@ impl Attempt {
             otherwise: Vec::new(),
         };
 
-        // A put that keeps a key's lease normally needs permission for the lease's other keys too.
-        // A `has_lease` condition lifts that requirement, but counts towards the transaction's size
-        // limits. So try without these conditions first, and add them only if the commit is denied.
+        // A put with a lease normally needs permission for the lease's other keys too. That
+        // permission isn't needed if a `has_lease` condition proves that the key already has this
+        // lease. But such conditions count towards the transaction's size limits. So try without
+        // them first, and add them only if the commit is denied.
         if !kept_leases.is_empty() {
             match client.with_deadline(until(deadline.end)).txn(txn.clone()).await {
                 Err(CallError::Failed(Failure::Refused(Refusal::Denied))) => {}
@@ -273,9 +274,10 @@ impl Client {
                 None => {
                     let mut updated = attempt.read.keys().filter(|key| attempt.written.get(key).is_some());
                     contended = updated.next().filter(|_| queue_head.is_none()).cloned();
-                    // Commit, unless other transactions of this client have conflicted on the
-                    // contended key and are queued for it. In that case, join their queue below
-                    // instead of overtaking them.
+                    // The `contended` key is the first key that the attempt both read and wrote.
+                    // After a conflict, this client's transactions queue up by that key, and retry
+                    // one at a time. If the key already has such a queue, join it below instead of
+                    // committing, so that this transaction doesn't overtake the waiting ones.
                     if !contended.as_ref().is_some_and(|key| queues.is_in_use(key))
                         && attempt.commit(self, deadline).await.map_err(Error::Call)?
                     {
@@ -284,9 +286,9 @@ impl Client {
                 }
             }
 
-            // Before the next attempt, wait in the queue of the contended key, which is the first
-            // key that the attempt both read and wrote. If there is no such key, or this
-            // transaction has already had its turn in a queue, pause for a random time instead.
+            // Before the next attempt, wait in the queue of the contended key. If there is no such
+            // key, or this transaction has already had its turn in a queue, pause for a random time
+            // instead.
             conflicts += 1;
             if let Some(key) = contended {
                 let turn = queues.turn(key, self.background().runtime());
@@ -489,8 +491,9 @@ impl Transaction {
         let Ticket { key, made, .. } = ticket;
         let record = self.track_failure(self.record(key)).await?;
 
-        // A successor cluster may have a copy of the ticket's key, but the ticket is invalid there
-        // (S13). The impossible condition prevents a commit even if the closure ignores the error.
+        // A ticket is valid only in the cluster that issued it (rule S13), although a successor
+        // cluster may have a copy of its key. Add a condition that is never true, so that the
+        // attempt can't commit even if the closure ignores the error.
         if !ticket.is_from_current_cluster() {
             let test = Predicate::Version(Comparison::Equal, u64::MAX);
             self.open()?.conditions.push(Condition { keys: KeyRange::one(key.clone()), test });
@@ -553,8 +556,9 @@ impl Transaction {
         Ok(record.map(|record| (record.value, record.lease)))
     }
 
-    /// Reads a key's record at the snapshot. The current record is read first, because that is
-    /// cheaper and the key usually hasn't changed. The history is read only if the two may differ.
+    /// Reads a key's record at the snapshot. This first reads the current record, which is cheaper
+    /// than a read from the history, and is usually the same record. The history is read only if
+    /// the key may have changed between the snapshot and that first read.
     async fn record(&self, key: &Bytes) -> Result<Option<Record>, CallError> {
         let current_read = self.reader().record(key.clone(), Consistency::Linearizable).await?.value;
         let snapshot = self.snapshot_or(current_read.revision);
@@ -638,8 +642,8 @@ impl Transaction {
         let keys =
             before(&keys, merged.keys().nth(last_index).and_then(|last| KeyRange::one(last.clone()).end));
 
-        // A condition on a range detects new keys, but not deleted keys. So each key that was read
-        // also needs its own condition.
+        // A condition on a range tests only the keys that exist at the commit. It detects a new
+        // key, but not a deleted key. So each key that was read also needs its own condition.
         let mut attempt = self.open()?;
         let seen = stored.into_iter().filter(|(key, _)| keys.contains(key));
         attempt.read.extend(seen.map(|(key, (_, modified))| (key, modified)));

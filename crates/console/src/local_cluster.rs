@@ -4,8 +4,8 @@
 //! A local cluster is a directory with a cluster file, data and logs. The program that runs the
 //! cluster holds a lock on that directory.
 //!
-//! Inside a Git clone of Synod's repository, `up` runs the example file `deploy/local.toml`
-//! instead. It then locks the directory of that file.
+//! Inside a Git clone of Synod's repository, `up` doesn't create such a directory. It runs the
+//! cluster of the example file `deploy/local.toml`, and locks the directory of that file.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -50,9 +50,9 @@ pub fn claim(directory: &Path) -> io::Result<Option<File>> {
 
 /// Returns the cluster file of a local cluster.
 ///
-/// A running cluster is preferred to a stopped one, and among running clusters, that of `up --dev`
-/// is preferred. Inside a clone of Synod's repository, the example file counts too, but only while
-/// a supervisor runs it.
+/// A running cluster is preferred to a stopped one. If several are running, the cluster of
+/// `up --dev` is preferred. Inside a clone of Synod's repository, the example file is a candidate
+/// too, but only while a supervisor is running its cluster.
 pub fn find() -> Option<PathBuf> {
     let [dev, regular, server] =
         [directory(true), directory(false), server_directory()].map(|directory| Some(directory?.join(FILE)));

@@ -4,10 +4,11 @@
 //! count resident pages. `RLIMIT_DATA` also counts stacks and the memory that the allocator
 //! retains, and `RLIMIT_AS` counts every mapping.
 //!
-//! This module reports them as a single limit, the smallest one. It adjusts the reported use so
-//! that the free amount is also the smallest under any limit. For example, if 30 of 100 MB are used
-//! under one limit and 180 of 200 MB under another, only 20 MB are free. The module then reports
-//! that 80 of 100 MB are used.
+//! This module reports a single limit, the smallest one. But the process may be closer to reaching
+//! one of the other limits. So the module finds the smallest free amount under any limit, and
+//! reports the rest of the smallest limit as used. For example, if 30 of 100 MB are used under one
+//! limit and 180 of 200 MB under another, only 20 MB are free. The module then reports that 80 of
+//! 100 MB are used.
 //!
 //! Servers run only on Linux, so nothing is measured on other systems.
 

@@ -51,8 +51,9 @@ pub struct Finished<'a> {
 }
 
 impl SlowLog {
-    /// Enables the log if the setting `slow_request_ms` is above 0. Does nothing unless this
-    /// process has already set up its server log.
+    /// Enables the slow request log if the setting `slow_request_ms` is above 0. Its lines go to
+    /// the process's ordinary log, so this does nothing unless the `log` module has already set
+    /// that up.
     pub fn configure(settings: &Settings) {
         if settings.slow_request_ms > 0 && log::has_begun() {
             SLOW_LOG.get_or_init(|| SlowLog::new(settings));

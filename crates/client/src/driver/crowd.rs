@@ -16,8 +16,8 @@ use tokio::time::{sleep, timeout};
 /// The maximum number of concurrent dials to one node. The limit is per node, so an unreachable
 /// node doesn't delay dials to other nodes.
 const MAX_DIALS: usize = 2;
-/// How long a dial waits for a permit. The dial then fails, since its client may not need the
-/// connection any more.
+/// How long a client waits for its turn to dial a node. If the turn doesn't come in time, the dial
+/// fails, since the client may not need the connection any more.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest time between two member discoveries.
 pub(super) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +33,8 @@ pub struct Crowd {
 }
 
 impl Crowd {
-    /// Waits for a permit to dial `node`. Returns `None` after `TURN_TIMEOUT`.
+    /// Waits for a turn to dial `node`. The turn lasts until the permit is dropped. Returns `None`
+    /// after `TURN_TIMEOUT`.
     pub(super) async fn turn_to_dial(&self, node: NodeId) -> Option<OwnedSemaphorePermit> {
         let permits = {
             let mut dials = self.dials.lock().unwrap_or_else(PoisonError::into_inner);

@@ -44,15 +44,18 @@ pub(super) enum Request {
     WriteWithReceipt(ReplySender, Box<(Operation<Bytes>, oneshot::Sender<Receipt>)>, Duration),
     Read(ReplySender, Bytes, Consistency, Duration),
     Query(ReplySender, Box<(QueryRequest, QueryOptions)>, Duration),
-    /// Read the current revision, as the starting point for a watch of these keys. Later writes are
-    /// held back until then, so that the watch can't miss them.
+    /// Read the current revision, after which a watch of these keys will start. The client's later
+    /// writes wait for the reply. Otherwise, a write could overtake this read, and the watch would
+    /// start too late to see that write.
     StartWatch(ReplySender, KeyRange),
     Settle(ReplySender, Duration),
-    /// Reply with the error that a request would get if no node accepted it before its deadline.
+    /// Reply immediately with an error that describes the faults that the session has observed.
+    /// This is the error of a request that no node accepts before its deadline.
     Diagnose(ReplySender),
     /// Cancel the watches whose receivers were dropped.
     CancelDroppedWatches,
-    /// Make the watches of these keys return soon, even if nothing has changed.
+    /// Make the learner reply soon to the pending watches of these keys. A watch is a long poll,
+    /// which normally gets a reply only when a key changes.
     WatchProgress(KeyRange),
     WaitForCounts(Duration),
     LeaveIdleSessions,
@@ -171,9 +174,9 @@ impl DriverHandle {
         receiver.await.unwrap_or(Err(Failure::Closed.into())).map(drop)
     }
 
-    /// Returns the error for an operation that has timed out without any effect. The session
-    /// provides such an error for single requests, and this method provides it for operations with
-    /// their own timer. The error describes the faults that the session has observed.
+    /// Returns a timeout error that describes the faults that the session has observed. A single
+    /// request gets this error from the session when its deadline passes. Call this method for an
+    /// operation that keeps its own timer, once the operation has timed out without any effect.
     pub(crate) async fn diagnose(&self) -> CallError {
         let Ok(reply) = self.submit(Request::Diagnose) else { return Failure::Closed.into() };
         match timeout_at(Instant::now() + DIAGNOSIS_TIMEOUT, reply).await {
@@ -246,7 +249,8 @@ impl DriverHandle {
         let _closed = self.requests.send(Request::CancelDroppedWatches);
     }
 
-    /// Makes the watches of these keys return soon, even if nothing has changed.
+    /// Makes the learner reply soon to the pending watches of these keys, even if no key has
+    /// changed.
     pub(crate) fn request_watch_progress(&self, keys: KeyRange) {
         let _closed = self.requests.send(Request::WatchProgress(keys));
     }

@@ -23,8 +23,8 @@ impl Hints {
         Hints { is_supported: peer_protocol >= MIN_PROTOCOL, old_values: OldValues::Included }
     }
 
-    /// Whether the peer's protocol version supports hints. Such a peer also accepts reports of slow
-    /// writes.
+    /// Whether the peer's protocol version supports hints. The driver also uses this to decide
+    /// whether it may send the peer another control message, the report of a slow write.
     pub(super) fn is_supported(&self) -> bool {
         self.is_supported
     }

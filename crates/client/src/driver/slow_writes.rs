@@ -19,7 +19,8 @@ const MAX_WRITES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct SlowWrites {
-    /// The IDs of recent writes, in groups that share a start time.
+    /// The recent writes, in groups. Each group is a range of write numbers and their shared start
+    /// time.
     recent: VecDeque<(Range<u64>, Duration)>,
     overdue: Vec<Overdue>,
     /// The reports of slow writes that have ended. They wait here until a learner is connected.
@@ -42,9 +43,11 @@ impl SlowWrites {
         }
     }
 
-    /// Starts a report for each pending write that has become slow. Call this before any step that
-    /// can complete a write. A report describes the write's operation, which the session discards
-    /// on completion.
+    /// Starts a report for each pending write that is *overdue*, which means that it began at least
+    /// `REPORTED_AFTER` ago.
+    ///
+    /// Call this before any step that can complete a write. The report is built from the write's
+    /// operation, and the session discards the operation when the write completes.
     #[inline]
     pub(super) fn find_overdue<T>(&mut self, session: &Session<T>, now: Duration) {
         while let Some((numbers, began)) = self.recent.front().filter(|it| it.1 + REPORTED_AFTER <= now) {

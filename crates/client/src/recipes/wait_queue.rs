@@ -6,16 +6,17 @@
 //! creation revisions, and the oldest ticket holds the lock. A waiter watches its own ticket and
 //! the preceding ticket, so a release wakes only one waiter.
 //!
-//! All requests with the same lease share one ticket, even in different processes. One request
-//! creates the ticket, and the others *adopt* it. A request that gives up must not remove a ticket
-//! with which another request has acquired the lock. Two rules ensure this:
+//! In this module, a *request* is one attempt to acquire the lock. All requests with the same lease
+//! share one ticket, even in different processes. One request creates the ticket, and the others
+//! *adopt* it. A request that gives up must not remove a ticket with which another request has
+//! acquired the lock. Two rules ensure this:
 //!
 //! 1. Only the request that created a ticket removes it, and only if the key is still unmodified.
 //! 2. A request that adopted a ticket *rewrites* it (puts the key again) before it reports the lock
-//!    as acquired.
+//!    as acquired. The rewrite modifies the key, so the creator can't remove it any more.
 //!
 //! The adopting request rewrites the ticket as late as possible. Until then, the creator can still
-//! remove the ticket, so no ticket is left behind if both requests give up.
+//! remove the ticket, so the ticket doesn't stay in the queue if both requests give up.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -66,8 +67,8 @@ pub struct Ticket {
     lease: LeaseId,
     /// Whether another request created the key, and can still remove it.
     is_adopted: Arc<AtomicBool>,
-    /// Identifies the cluster that the client was using when it obtained the ticket. If a different
-    /// cluster replaces that one, the client's generation changes and the ticket becomes invalid.
+    /// The value of `Client::cluster_generation` when the ticket was obtained. That value changes
+    /// if a different cluster replaces the client's cluster, and the ticket is then invalid.
     cluster_generation: u64,
     /// The ticket's key.
     pub key: Bytes,
@@ -132,8 +133,8 @@ impl WaitQueue {
         [&self.prefix[..], lease.to_string().as_bytes()].concat().into()
     }
 
-    /// Whether a key is a ticket of this queue, rather than data or a ticket of a nested name such
-    /// as `NAME/eu`.
+    /// Whether a key is a ticket of this queue. Other keys can have the prefix `NAME/` too: an
+    /// application's own keys, and the tickets of another queue with a name such as `NAME/eu`.
     pub fn is_ticket(&self, key: &[u8], record: &Record) -> bool {
         key.strip_prefix(&self.prefix[..]).is_some_and(|suffix| is_ticket(suffix, record))
     }
@@ -172,9 +173,11 @@ impl WaitQueue {
 
     /// Joins the queue with a new lease, and keeps the ticket only if it is first immediately.
     pub(super) async fn try_hold(self, ttl: Duration) -> Result<Option<Holder>, RecipeError> {
-        // Read the queue first, to avoid any writes if the lock is taken. But skip the read while
-        // this client is releasing any lock or lease in the background. The read could overtake
-        // that release and find the lock taken, whereas the writes below are ordered after it.
+        // Read the queue first, to avoid any writes if the lock is taken.
+        //
+        // Skip the read while this client is releasing any lock or lease in the background, because
+        // that may be this very lock. A read could overtake the release, and report a lock as taken
+        // that the application has already dropped. The writes below can't overtake it.
         if !self.client.background().has_cleanups() && self.leader().await?.0.is_some() {
             return Ok(None);
         }
@@ -207,9 +210,11 @@ impl WaitQueue {
         Ok((output.map_err(|error| self.closed_or(error))?, lease))
     }
 
-    /// Converts an unknown outcome into a definite failure. Use this only for writes with a new
-    /// lease, which can't leave a lock held even if they took effect: the lease is either revoked,
-    /// or has no keys and expires.
+    /// Converts an unknown outcome into a definite failure. Use this only for the two writes of
+    /// `enter_with_new_lease`, which can't leave a lock held even if they took effect:
+    ///
+    /// - If the grant of the lease took effect, the lease has no keys, and expires.
+    /// - If the ticket was created, dropping the lease revokes it, which deletes the ticket.
     async fn resolve_unknown<T>(&self, written: Result<T, CallError>) -> Result<T, CallError> {
         match written {
             Err(CallError::Unknown) => Err(self.client.driver().diagnose().await),
@@ -513,8 +518,9 @@ impl Ticket {
     /// removal any more, because the client was closed or has lost permission to read the key. This
     /// is cancel-safe.
     pub async fn lost(&self) {
-        // Retry while the cluster rejects the client's certificate. Retrying can't hide the loss of
-        // the lock: the lease can't be renewed either, so the holder is notified through the lease.
+        // `Mismatch` means that the cluster rejects the client's certificate or cluster file. Keep
+        // retrying in that case. The client can't renew its lease either, so if the mismatch lasts,
+        // the holder learns from the lease that the lock is lost.
         while let Err(CallError::Failed(Failure::Mismatch { .. })) = self.gone().await {
             self.queue.client.background().pause_before_retry().await;
         }

@@ -52,8 +52,8 @@ impl<T> Session<T> {
         self.router.on_transfer(node, now);
         let (until, is_attached) = (now + LINGER, self.router.is_attached_learner(node));
 
-        // This connection only serves to measure another learner's latency, and carries no
-        // requests.
+        // A rival is a learner to which the client has connected only to measure its latency. No
+        // requests use that connection, so none are delayed.
         if self.router.is_rival(node) {
             return;
         }
@@ -63,9 +63,12 @@ impl<T> Session<T> {
             self.postpone_reads(until);
         }
 
-        // Don't fail over if the transfer explains the learner's silence. It does if it is on the
-        // learner's own connection. It also does if the client waits only for writes, because the
-        // learner can't reply to a write that is still on its way to the leader.
+        // Don't fail over if the transfer explains why the attached learner is silent. There are
+        // two such cases:
+        //
+        // - The transfer is on the learner's own connection.
+        // - The client waits only for writes. The learner can't reply to a write that is still on
+        //   its way to the leader.
         if is_attached || !self.is_reading() {
             self.router.postpone_learner_timeout(until);
         }
@@ -86,8 +89,8 @@ impl<T> Session<T> {
             self.postpone_reads(until);
         }
 
-        // Don't fail over if there is no other learner, or if the client waits only for writes and
-        // a large write is among them.
+        // Don't fail over if there is no other learner. Also don't fail over if the client waits
+        // only for writes and one of them is large, because that write may itself cause the delay.
         if (is_attached && self.router.learner_count() == 1) || (has_large_write && !self.is_reading()) {
             self.router.postpone_learner_timeout(until);
         }
@@ -115,14 +118,15 @@ impl<T> Session<T> {
         self.queries.postpone_retries(until);
     }
 
-    /// Records whether the cluster is unknown, which means that peers have responded but none has a
-    /// cluster ID yet. This is used in error messages.
+    /// Records whether the client has yet to learn its cluster's ID, although peers have responded.
+    /// This is used in error messages.
     pub(crate) fn set_cluster_unknown(&mut self, is_unknown: bool) {
         self.router.set_cluster_unknown(is_unknown);
     }
 
-    /// Records why this client refuses to use the clusters that respond at its configured
-    /// addresses. `None` clears the reason. This is used in error messages.
+    /// Records why this client doesn't use the members that respond at its configured addresses.
+    /// For example, they may belong to an unrelated cluster. `None` clears the reason. This is used
+    /// in error messages.
     pub(crate) fn set_refusal(&mut self, why: Option<String>) {
         self.router.set_refusal(why);
     }
@@ -174,8 +178,9 @@ impl<T> Session<T> {
         self.queries.fail_watches(&Failure::OTHER_HISTORY, &mut self.effects);
     }
 
-    /// Reports that a request is waiting while `learner` fetches older history. The client fails
-    /// over, because another learner may be able to serve the request immediately.
+    /// Reports that `learner` can't serve a request yet. The request needs older history, which
+    /// that learner is still fetching from other learners. The client fails over, because another
+    /// learner may be able to serve the request immediately.
     pub(crate) fn on_try_peer(&mut self, learner: NodeId) {
         if self.router.is_attached_learner(learner) && self.router.learner_count() > 1 {
             self.queries.request_failover();
@@ -261,8 +266,8 @@ impl<T> Session<T> {
         }
     }
 
-    /// Handles the refusal of the proposal with this `tag`. The copies of the commands in that
-    /// proposal will never be chosen.
+    /// Handles the refusal of a proposal. `tag` is the proposal's ID. That proposal will never be
+    /// chosen, although another proposal may carry the same commands.
     fn on_refused(&mut self, from: NodeId, tag: u64, reason: ProposeRefusal, now: Duration) {
         let was_open = self.lifecycle.on_open_refused(tag, from, now);
         let Some(sent_at) = was_open.then_some(now).or_else(|| self.writes.on_refused(tag, reason)) else {
@@ -292,8 +297,9 @@ impl<T> Session<T> {
         if self.lifecycle.session() == Some(session) { self.writes.call_of(sequence) } else { None }
     }
 
-    /// Handles the results of a transaction. They arrive before the transaction's reply, unless
-    /// learners first had to count the keys that it deleted.
+    /// Handles the results of a transaction's steps, which a learner sends separately from the
+    /// reply that completes the write. The results normally arrive before that reply. They arrive
+    /// later if the learners first have to count the keys that the transaction deleted.
     fn on_txn_results(&mut self, session: SessionId, sequence: u64, results: Results) {
         match self.awaiting_call(session, sequence) {
             Some(id) => self.writes.on_txn_results(id, results),
@@ -347,8 +353,9 @@ impl<T> Session<T> {
             return;
         }
 
-        // A Busy reply must not restart the learner's timeout. A learner without a quorum replies
-        // Busy indefinitely once its reads have piled up, so the client would never fail over.
+        // A Busy reply must not restart the learner's timeout. A learner that can't reach a quorum
+        // piles up reads, and then replies Busy indefinitely. If each of those replies restarted
+        // the timeout, the client would never fail over.
         if reply.sight.is_progress() {
             self.router.on_read_reply(from, now);
         }

@@ -21,7 +21,8 @@ pub enum Effect<T> {
     /// Send a keepalive over an established connection. When the peer replies, call
     /// [`on_keepalive_reply`](super::Session::on_keepalive_reply).
     Ask(NodeId),
-    /// Deliver the result of a request. `T` is the `reply_to` with which the request was submitted.
+    /// Deliver the result of a request. `T` identifies the request: the driver passed this value to
+    /// the session as the argument `reply_to` when it submitted the request.
     Ended(T, CallResult),
 }
 

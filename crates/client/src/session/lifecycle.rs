@@ -9,10 +9,13 @@
 //! the sequence numbers of two sessions never mix. Deduplication relies on that (rule S9: a command
 //! takes effect at most once).
 //!
-//! A *renewal* is an empty write that keeps an idle session from expiring. Like every write, it
-//! carries the session's *low-water mark*, and the cluster won't apply any later command with a
-//! sequence number below that mark. So a renewal can also *fence* a write whose outcome is unknown:
-//! if the write hasn't taken effect before the renewal, it never will.
+//! Every write carries the session's *low-water mark*, the lowest sequence number for which the
+//! client still waits. Once the cluster has applied a write, it won't apply any command with a
+//! sequence number below that write's mark.
+//!
+//! A *renewal* is an empty write that keeps an idle session from expiring. A renewal can also
+//! *fence* a write whose outcome is unknown. For example, the client gives up on write 7, and sends
+//! a renewal with the mark 8. If write 7 hasn't taken effect before that renewal, it never will.
 
 use std::time::Duration;
 
@@ -76,7 +79,8 @@ pub(super) struct Lifecycle<T> {
     /// The time between two renewals of an idle session: a third of its time to live.
     renew_interval: Duration,
     /// How long a renewal is retried. This equals the default deadline of a request. It isn't
-    /// longer because the low-water mark can't advance past a pending renewal.
+    /// longer because the low-water mark can't advance past a pending renewal, so no later write
+    /// can be fenced in the meantime.
     renew_timeout: Duration,
     /// Whether the cluster refused the latest request for a session because it is at its session
     /// limit.
@@ -84,8 +88,8 @@ pub(super) struct Lifecycle<T> {
     /// Whether the client abandons an idle session to let it expire, instead of renewing it.
     leaves_idle_sessions: bool,
     /// Whether the client has ever abandoned an idle session. If so, the renewal timer keeps
-    /// running without a session. It then triggers a read instead of a renewal, so that an idle
-    /// client still notices membership changes.
+    /// running without a session, and triggers a read instead of a renewal. A client that sent
+    /// nothing at all would miss membership changes, until all members that it knows are gone.
     has_left_idle_session: bool,
     /// The session that has a write with an unknown outcome, until that write is fenced. The client
     /// must not abandon this session, because a write can be fenced only in its own session.
@@ -195,8 +199,10 @@ impl<T> Lifecycle<T> {
     pub(super) fn on_open_refused(&mut self, tag: u64, from: NodeId, now: Duration) -> bool {
         match &mut self.state {
             // Reset the count of timeouts, because the proposer has responded and mustn't be
-            // suspected of being down. The request can be due immediately, because the router
-            // already pauses all proposals after a refusal when that is needed.
+            // suspected of being down.
+            //
+            // The retry needs no delay of its own. If the refusal calls for a pause, `Router`
+            // pauses all proposals, including this request.
             State::Opening(opening) if opening.in_flight == Some((tag, from)) => {
                 (opening.in_flight, opening.due, opening.timeouts) = (None, now, 0);
                 true
@@ -236,8 +242,9 @@ impl<T> Lifecycle<T> {
     }
 
     /// Whether the session has been unconfirmed for so long that it may have expired. If so, the
-    /// client first asks a learner whether the session is open. Writes that are sent in an expired
-    /// session could end with an unknown outcome.
+    /// client holds back its writes, and asks a learner whether the session is open. A write that
+    /// wasn't sent can move to a new session. A write that was sent in an expired session could end
+    /// with an unknown outcome.
     pub(super) fn may_have_expired(&self, now: Duration) -> bool {
         self.session().is_some() && now > self.trusted_until()
     }
@@ -308,8 +315,11 @@ impl<T> Lifecycle<T> {
         Some(now.saturating_add(self.renew_timeout))
     }
 
-    /// When the next renewal or the request for a session is due. The request for a session is
-    /// ignored unless `needs_leader` is true, which means that a write is waiting for the session.
+    /// The time at which the next renewal is due.
+    ///
+    /// While a session is opening, this is instead the time at which the `Open` command is due. The
+    /// client sends `Open` only while a write is waiting for the session (`needs_leader`), so the
+    /// result is `None` if no write is waiting.
     pub(super) fn next_send(&self, needs_leader: bool) -> Option<Duration> {
         match &self.state {
             State::Absent if self.has_left_idle_session => Some(self.renew_at),

@@ -14,7 +14,8 @@
 //!    The client limits the number of unconfirmed watches, so it never floods a learner.
 //!
 //! A watch without a start revision first needs a *start query*, which reads the current revision.
-//! The session holds back later writes until that query is answered, so the watch can't miss them.
+//! The session holds back its later writes until that query is answered. Otherwise, a write could
+//! overtake the query, and the watch would start too late to see that write.
 //!
 //! This module relies on connections that deliver in order and lose nothing before they end, as TCP
 //! does.
@@ -73,8 +74,8 @@ pub enum QueryRequest {
 /// extending it would break compatibility.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueryOptions {
-    /// Whether the request is for a later page of a list. The learner that served the earlier pages
-    /// may serve this page even after a compaction.
+    /// Whether the request is for a later page of a list. A list may finish even if its revision is
+    /// compacted between two pages, so the client accepts such a page at a compacted revision.
     pub(crate) continues_list: bool,
     /// Which records of the range the client needs. The learner may omit the others.
     pub(crate) selection: Option<Box<Selection>>,
@@ -82,8 +83,8 @@ pub(crate) struct QueryOptions {
     pub(crate) old_values: OldValues,
 }
 
-/// The confirmed progress of the watches. It covers the watches that were sent with an ID below
-/// `below_id`, and states that they have missed no change up to `revision`.
+/// The confirmed progress of the watches: every watch that was sent with an ID below `below_id` has
+/// missed no change up to `revision`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Progress {
     below_id: u64,
@@ -271,11 +272,12 @@ impl<T> Queries<T> {
         self.pending.get(&id).map(|pending| &pending.options)
     }
 
-    /// Queues a start query, which has no deadline. The query returns no keys, but the user needs
-    /// permission to read `keys`.
+    /// Queues a start query for a watch of `keys`. The query has no deadline. It returns no keys,
+    /// but fails if the user may not read `keys`.
     ///
-    /// The `count` field of the result is reused: it holds the `cluster_generation` at the time of
-    /// the reply.
+    /// The watch must know to which cluster its start revision belongs. So when the reply arrives,
+    /// `on_reply` stores `cluster_generation` in the page's `count` field, which is otherwise
+    /// unused.
     pub(super) fn begin_start(&mut self, reply_to: T, keys: KeyRange, next_write: u64) {
         let query = RangeQuery { keys, want: QueryKind::Keys, ..RangeQuery::read_barrier(0) };
         let id = self.begin(Some(reply_to), QueryRequest::Look(query), NEVER);
@@ -476,9 +478,10 @@ impl<T> Queries<T> {
 
         let is_compacted = || self.pending.get(&id).is_some_and(|pending| pending.is_compacted(compacted));
         let response = match result {
-            // A learner serves a compacted revision only so that a list can be continued. Here it
-            // has mistaken the first page of this list for a later page of another list. Fail the
-            // query, because compacted revisions must be refused (rule D9).
+            // A learner serves a compacted revision only for the later pages of a list, which it
+            // recognizes by their revision and key range. This query begins a new list, but happens
+            // to match the next page of another list. Fail the query, because a new list must not
+            // begin at a compacted revision (rule D9).
             QueryResult::Part(_) if is_compacted() => Err(Failure::Compacted { oldest: compacted }),
             QueryResult::Part(mut page) => {
                 if self.starts.contains_key(&id) {
@@ -557,9 +560,9 @@ impl<T> Queries<T> {
         None
     }
 
-    /// Requests a failover to find a learner with a longer history. This doesn't count as a miss,
-    /// because the attached learner is still fetching older history and may serve the request
-    /// later.
+    /// Requests a failover to find a learner with a longer history. Call this if the attached
+    /// learner is still fetching the missing history from other learners. That doesn't count as a
+    /// miss, because the learner may be able to serve the request later.
     pub(super) fn request_failover(&mut self) {
         self.wants_failover = true;
     }
@@ -605,9 +608,9 @@ impl<T> Queries<T> {
         }
     }
 
-    /// Makes the watches of these keys return even if nothing has changed. A watch that was already
-    /// sent is sent again under a new ID. Returns the old IDs of such watches, which the learner
-    /// must cancel.
+    /// Sets `at_once` on the watches of these keys, which makes the learner reply even if no key
+    /// has changed. A watch that was already sent without this flag is sent again, under a new ID.
+    /// Returns the old IDs of such watches, which the learner must cancel.
     pub(super) fn request_progress(&mut self, keys: &BTreeSet<KeyRange>) -> Vec<u64> {
         let mut replaced = Vec::new();
         for (id, pending) in &mut self.pending {
@@ -636,8 +639,9 @@ impl<T> Queries<T> {
     fn complete(&mut self, id: u64, result: CallResult, effects: &mut Effects<T>) {
         match self.remove(id).map(|pending| pending.reply_to) {
             Some(Some(reply_to)) => effects.complete(reply_to, result),
-            // This is an internal query. If it was fetching a committed transaction's results,
-            // complete the transaction without them.
+            // This is an internal query. If a committed transaction is still waiting for it, the
+            // query has failed to get that transaction's results. Complete the transaction without
+            // them.
             Some(None) => self.delete_counts.complete(id, None, effects),
             None => {}
         }

@@ -138,9 +138,13 @@ impl Router {
         effects.push(Effect::HangUp(node));
     }
 
-    /// Starts to use a new connection. A connection to a second learner is closed instead, unless a
-    /// latency probe needs it, or the attached learner is failing. In that case, the new learner
-    /// takes over, and the result says what must be sent again.
+    /// Starts to use a new connection. If the connection leads to a learner, and another learner is
+    /// already attached and connected, there are three cases:
+    ///
+    /// - If the attached learner is failing, the new learner may take over (see
+    ///   `AttachedLearner::gives_way_to`). The result then says what must be sent again.
+    /// - If a latency probe needs the new learner, both connections are kept.
+    /// - Otherwise, the new connection is closed.
     ///
     /// The first message to a learner names the user whose permissions apply, if there is one.
     pub(super) fn on_link_up<T>(
@@ -475,9 +479,9 @@ impl Router {
         self.learner.on_progress(now);
     }
 
-    /// Records that this client's queries are queued at the attached learner. They would be delayed
-    /// at any other learner too, so neither the timeout nor a latency probe should switch learners
-    /// because of that delay.
+    /// Records that this client's queries are waiting for their turn in the attached learner's fair
+    /// scheduling. They would have to wait at any other learner too. So neither the timeout nor a
+    /// latency probe should switch learners because of that delay.
     pub(super) fn on_queued(&mut self, now: Duration) {
         self.learner.on_progress(now);
         self.latency_probe.on_transfer(Duration::ZERO);

@@ -59,8 +59,8 @@ impl KnownLimits {
     pub(super) fn on_reply(&mut self, reply: &QueryReply) -> Option<u64> {
         let raised_value_bytes = match &reply.sight {
             QueryResult::Part(page) => page.count,
-            // Only older releases refuse this query, during a restore or recovery. They can't raise
-            // the limit, so the configured limit applies.
+            // A lookup is refused only by a learner of an older release, while its cluster is
+            // loading. Those releases can't raise the limit, so the configured limit applies.
             QueryResult::Refused(_) => 0,
             _ => return None,
         };

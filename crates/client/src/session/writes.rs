@@ -7,8 +7,9 @@
 //! deduplicates the copies, so the write takes effect at most once (rule S9).
 //!
 //! A write with an unknown outcome is *fenced*, so that it can't take effect later. To do that, the
-//! session sends a *renewal* (an empty write), which reports that all lower sequence numbers are
-//! finished.
+//! session sends a *renewal* (an empty write), which reports that the client has stopped waiting
+//! for that write's sequence number. After the renewal, the cluster won't apply any copy of the
+//! write.
 //!
 //! `calls` holds the pending writes, and `in_flight` the proposals. While the cluster is busy,
 //! `congestion` limits the bytes in flight.
@@ -37,8 +38,8 @@ use calls::{Call, Calls};
 use congestion::Congestion;
 use in_flight::{InFlight, Proposal};
 
-/// The maximum number of unsent writes while the cluster is busy. At other times, the limit may be
-/// higher.
+/// The smallest value of the limit on unsent writes. It applies while the cluster is busy. At other
+/// times, the limit is the size of the session window, if that is larger.
 pub(super) const MIN_UNSENT_LIMIT: u64 = 1_024;
 /// A proposal is sent once its commands have this many bytes. The last command may exceed it.
 const PROPOSAL_BYTES: Cap<usize> = Cap::size(wire::CAP_CLIENT / 4, 1..=200);
@@ -47,7 +48,8 @@ const PROPOSAL_BYTES: Cap<usize> = Cap::size(wire::CAP_CLIENT / 4, 1..=200);
 /// proposal or its replies.
 const LARGE_PROPOSAL_BYTES: usize = 16 << 10;
 /// The session has a backlog if it has more pending writes than this, or if their total size
-/// exceeds `BACKLOG_BYTES`.
+/// exceeds `BACKLOG_BYTES`. A client that normally sends its proposals through a learner then sends
+/// them directly to the leader.
 const BACKLOG_CALLS: usize = 16;
 const BACKLOG_BYTES: u64 = 64 << 10;
 /// The shortest timeout of a proposal. The timeout is longer while replies are slow.
@@ -244,7 +246,8 @@ impl<T> Writes<T> {
         self.latency.timeout()
     }
 
-    /// The time of the next deadline or proposal timeout. `grace` extends the deadlines of writes.
+    /// The time of the next deadline or proposal timeout. `grace` is how long a write may continue
+    /// beyond its deadline because the cluster's disks are slow.
     pub(super) fn next_wake(&self, grace: Duration) -> Option<Duration> {
         let deadline = self.calls.next_deadline().map(|deadline| deadline.saturating_add(grace));
         let wake = match (deadline, self.in_flight.next_due()) {
@@ -477,9 +480,10 @@ impl<T> Writes<T> {
     /// Ends a write that the state machine has refused.
     fn complete_refused(&mut self, id: CallId, refusal: Refusal, effects: &mut Effects<T>) -> FollowUp {
         let Some(call) = self.calls.remove(id) else { return FollowUp::None };
-        // The cluster caches most refusals, and then refuses every copy of the write alike. An
-        // uncached refusal applies to one copy only. If there are other copies, one of them may
-        // take effect or have done so, and the outcome is unknown.
+        // The cluster records most refusals as the write's reply (`is_cached`), and gives that
+        // reply to every copy of the write. A refusal that isn't recorded applies to one copy only.
+        // If there are other copies, one of them may take effect or have done so, and the outcome
+        // is unknown.
         if !refusal.is_cached() && call.unresolved_copies > 1 {
             let needs_fence = self.abandon(call, || refusal.into(), effects);
             return if needs_fence { FollowUp::Fence } else { FollowUp::None };

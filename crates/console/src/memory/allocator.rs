@@ -53,7 +53,7 @@ pub(super) fn restart_with_settings(limit_bytes: u64) {
     let name = arguments.next().unwrap_or_default();
 
     // If `argv[0]` has a different file name than that path, the program runs under a loader or an
-    // emulator. Don't re-execute it in that case.
+    // emulator. Executing the path might not start the program in the same way, so give up.
     if !program.is_file() || program.file_name() != Path::new(&name).file_name() {
         return;
     }

@@ -20,12 +20,12 @@ use super::links::{Availability, LONGEST_DIAL, Links};
 const MIN_TIMEOUT: Duration = Duration::from_millis(300);
 /// The upper limit of the doubled timeout.
 const MAX_TIMEOUT: Duration = Duration::from_millis(2_400);
-/// For how long after a failover the client remembers the learners that it has abandoned, even if
-/// replies arrive. The new learner may answer some requests but never others, and this time is long
-/// enough to detect that.
+/// For how long after a failover the client remembers which learners it has abandoned, even if the
+/// new learner replies. A reply doesn't prove that the new learner works, because it may answer
+/// some requests and never answer others. This time is long enough to detect that.
 const PROBATION: Duration = Duration::from_secs(6);
-/// The timeout is divided by this number if the learner reports that it is still joining the
-/// cluster.
+/// The timeout is divided by this number if the learner reports that it is *joining*: it is still
+/// fetching a snapshot, or the log after that snapshot. Another learner will reply sooner.
 const JOINING_DIVISOR: u32 = 32;
 
 /// The session whose replies the learner has been asked to send.
@@ -126,8 +126,9 @@ impl AttachedLearner {
         self.attachment = None;
     }
 
-    /// Moves past the learners that are unreachable or abandoned. Returns the learner at which that
-    /// ends, if the client needs to dial it.
+    /// Advances the attached learner, round-robin, past the learners that are unavailable or
+    /// abandoned. Returns the resulting learner if it must be dialed. Returns `None` if it is
+    /// already connected or being dialed, or if no learner is available.
     pub(super) fn next_to_dial(&mut self, links: &Links, now: Duration) -> Option<LearnerId> {
         let is_candidate = |learner: &LearnerId| {
             !self.abandoned.contains(learner)
@@ -161,10 +162,12 @@ impl AttachedLearner {
     /// Whether the client should switch from the attached learner to `late`, whose slow dial has
     /// just succeeded.
     ///
-    /// While a dial is slow, the client may return to a learner that has failed before. If it then
-    /// ignored the late connection, it could stay with a broken nearby learner forever, and never
-    /// reach a working distant one. So the client switches, unless the attached learner has
-    /// recovered, or `late` has failed more recently than the attached learner.
+    /// For example, l1 is nearby but broken, and l2 works but is far away. The client abandons l1
+    /// and dials l2. That dial is slow, so the client returns to l1, which connects first. If the
+    /// client closed the late connection to l2, this cycle could repeat forever.
+    ///
+    /// So if the attached learner has failed before, the client switches to `late`. It stays only
+    /// if the attached learner has recovered, or if `late` has failed more recently.
     pub(super) fn gives_way_to(&self, late: LearnerId, links: &Links, now: Duration) -> bool {
         let Some(turn) = self.current().and_then(|current| self.failed_turns.get(&current)) else {
             return false;
@@ -244,10 +247,13 @@ impl AttachedLearner {
     /// Abandons the attached learner, and moves on to the next. Returns the abandoned learner, or
     /// `None` if it is the only learner.
     ///
-    /// Learners whose dials have been pending for too long are abandoned too, because they may be
-    /// partitioned. Rather than wait for them, the client should retry the reachable learners,
-    /// which may have been silent only during an election, or may still serve stale reads. "Too
-    /// long" is `MIN_TIMEOUT` if the attached learner is connected, and otherwise `LONGEST_DIAL`.
+    /// This also abandons every learner whose dial has been pending for too long, because that
+    /// learner may be partitioned. The limit is `MIN_TIMEOUT` if the attached learner is connected,
+    /// and otherwise `LONGEST_DIAL`.
+    ///
+    /// Once all learners are abandoned, `next_to_dial` starts over, so the client retries the
+    /// reachable learners instead of waiting for those dials. A reachable learner may have been
+    /// silent only because of an election, or may still serve stale reads.
     pub(super) fn abandon(&mut self, links: &Links, now: Duration) -> Option<LearnerId> {
         let previous = self.current();
         let connected = previous.filter(|it| links.is_up(*it));

@@ -61,9 +61,10 @@ pub(super) fn diagnose(
         return None;
     }
 
+    // Refusals alone don't prove that there is no leader, because every proposer other than the
+    // leader refuses proposals. The leader accepts a proposal silently, and a learner sends the
+    // replies. So a silent proposer may be the leader, and the fault may lie with the learners.
     // Report that there is no leader only if all proposers have refused, and none was silent.
-    // Standby proposers always refuse. A silent proposer may be the leader, because the replies to
-    // its writes arrive through a learner.
     let seen = if !leader.have_all_refused() || leader.may_have_accepted() {
         "the learners don't serve it, and may be cut off from the leader"
     } else if proposers().all(|node| links.is_up(node)) {

@@ -26,7 +26,8 @@ use synod_protocol::{Backoff, LearnerId};
 
 /// The interval between latency probes while they find no faster learner.
 const INTERVAL: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(8));
-/// The interval between latency probes while each of them finds a faster learner.
+/// The interval between latency probes while each of them leads to a move. It grows with each move,
+/// so that the client doesn't keep switching between learners.
 const HOLD_DOWN: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(256));
 /// The range of the random pause before a round. If a learner runs in bursts, a fixed pause could
 /// make every round hit the same part of its cycle.
@@ -71,9 +72,10 @@ struct Round {
     began_at: Duration,
     /// The latency of the attached learner, once it has replied.
     latency: Option<Duration>,
-    /// The round-trip time to the attached learner. It is set only if the client's own traffic,
-    /// such as a large message, has delayed the reply. That traffic would delay any other learner
-    /// too. So the rivals must then beat this time, rather than the inflated `latency`.
+    /// The network round-trip time to the attached learner. It is set only if the client's own
+    /// traffic, such as a large message, has delayed the reply in this round. `latency` is then too
+    /// high for a fair comparison, because the rivals' connections don't carry that traffic. So the
+    /// rivals must beat this time instead.
     round_trip: Option<Duration>,
 }
 
@@ -226,8 +228,9 @@ impl LatencyProbe {
         self.rounds += 1;
         for rival in &mut self.rivals {
             let has_won = rival.latency.is_some_and(|latency| latency < to_beat);
-            // A rival that wasn't connected in time for this round doesn't lose the round, unless
-            // more than `WINS` rounds have passed.
+            // A rival that wasn't connected in time for this round doesn't lose the round. This
+            // exemption ends after `WINS` rounds, so that a rival that never connects can't keep
+            // the probe running forever.
             let is_judged = std::mem::take(&mut rival.is_probed) || self.rounds > WINS;
             rival.wins += u8::from(has_won);
             rival.losses += u8::from(is_judged && !has_won);

@@ -97,7 +97,8 @@ impl LeaderTracker {
     }
 
     /// Whether a proposer has been silent instead of refusing. That proposer may be the leader,
-    /// because the leader doesn't acknowledge proposals.
+    /// because the leader sends no reply when it accepts a proposal. The replies to writes come
+    /// from a learner.
     pub(super) fn may_have_accepted(&self) -> bool {
         self.suspicions > 0
     }
@@ -195,9 +196,10 @@ impl LeaderTracker {
         }
     }
 
-    /// Handles a connection to a proposer that silently drops every message. The fault may lie in
-    /// this connection alone, and the proposer may still lead and be reachable through a learner.
-    /// So the client stops suspecting the proposer.
+    /// Handles a proposer's connection that has gone silent, so that even keepalives get no reply.
+    /// The client may already suspect that proposer, because its proposals have timed out. But the
+    /// fault may lie in this connection alone, and the proposer may still lead and be reachable
+    /// through a learner. So the client stops suspecting the proposer.
     pub(super) fn on_silent_link(&mut self, node: NodeId) {
         self.is_presumed_leader |= self.is_target(node);
         self.suspect.take_if(|(suspect, _)| NodeId::from(*suspect) == node);

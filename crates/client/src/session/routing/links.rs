@@ -81,8 +81,8 @@ pub(super) struct Links {
     /// Whether peers have responded, but none of them has a cluster ID yet. This is used in error
     /// messages.
     is_cluster_unknown: bool,
-    /// Why this client refuses to use the clusters that respond at its configured addresses, or
-    /// `None` if it doesn't refuse. This is used in error messages.
+    /// Why this client doesn't use the members that respond at its configured addresses. For
+    /// example, they may belong to an unrelated cluster. This is used in error messages.
     refusal: Option<String>,
     /// The nodes that reject this client's cluster file or certificate, with their reasons.
     mismatches: BTreeMap<NodeId, String>,

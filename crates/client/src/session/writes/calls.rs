@@ -7,9 +7,9 @@
 //! of 4 and write 7 still pending, the client can assign numbers up to 10, even if writes 8 to 10
 //! have completed.
 //!
-//! Each proposal that carries a write is a *copy* of that write, and is identified by a number, its
-//! *tag*. Each write counts its copies that weren't refused. If there are none, the write can't
-//! take effect.
+//! Each attempt to send a write puts a *copy* of the write into a proposal. A proposal is
+//! identified by a number, its *tag*. Each write counts its copies that weren't refused. If there
+//! are none, the write can't take effect.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -283,7 +283,8 @@ impl<T> Calls<T> {
     }
 
     /// Records that a copy of the write had no effect because its session had ended. If that was
-    /// the only copy, the write can safely move to a new session.
+    /// the only copy, the write can safely move to a new session. If there are several copies,
+    /// another copy may have taken effect before the session ended.
     pub(super) fn on_no_session(&mut self, id: CallId) {
         if let Some(call) = self.get_mut(id).filter(|call| call.unresolved_copies == 1) {
             call.unresolved_copies = 0;

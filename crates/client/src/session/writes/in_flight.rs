@@ -18,7 +18,8 @@ pub(super) struct Proposal {
     pub(super) due: Duration,
     /// Whether the proposal is so large that resending it would overload a low-bandwidth link.
     pub(super) is_large: bool,
-    /// The writes that the proposal carries. Completed writes may have been removed.
+    /// The writes that the proposal carries. Those that have completed are dropped from this list
+    /// when the proposal is checked for a timeout.
     pub(super) calls: Vec<CallId>,
 }
 
