@@ -330,7 +330,7 @@ impl Login {
     /// Waits until [`Login::confirm`] finds the token invalid. This is cancel-safe.
     pub(crate) async fn revoked(&mut self) {
         loop {
-            if !self.is_certified {
+            if !self.is_restricted_by_cert {
                 self.authenticator.membership.poller().epoch_ended(self.epoch).await;
             }
             tokio::time::sleep(IDLE_CHECK_INTERVAL).await;

@@ -5,7 +5,7 @@
 //! 700 is the lowest slot known to differ from learner l2. A second, empty file marks a state that
 //! the operator has declared wrong.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -91,7 +91,7 @@ impl DivergenceFile {
 
     #[cold]
     fn declare_wrong(&mut self) {
-        match create_marker(&self.directory) {
+        match replace_file(&self.directory, DECLARED_WRONG, b"") {
             Ok(()) => self.is_declared_wrong = true,
             Err(_) if self.has_warned => {}
             Err(error) => {
@@ -117,13 +117,6 @@ impl DivergenceFile {
             Ok(()) | Err(_) => (self.peers, self.is_failing) = (peers, false),
         }
     }
-}
-
-/// Durably creates the file `DECLARED_WRONG`. It is empty, so it needs no temporary file, for which
-/// a full disk may have no space.
-fn create_marker(directory: &Path) -> io::Result<()> {
-    File::create(directory.join(DECLARED_WRONG))?.sync_all()?;
-    File::open(directory)?.sync_all()
 }
 
 fn parse(line: &str) -> Option<(LearnerId, Slot)> {
