@@ -5,7 +5,7 @@
 //! `l2 700` means that 700 is the lowest slot at which the hash is known to differ from that of
 //! learner l2. A second, empty file marks a state that the operator has declared wrong.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -92,7 +92,7 @@ impl DivergenceFile {
 
     #[cold]
     fn declare_wrong(&mut self) {
-        match create_marker(&self.directory) {
+        match replace_file(&self.directory, DECLARED_WRONG, b"") {
             Ok(()) => self.is_declared_wrong = true,
             Err(_) if self.has_warned => {}
             Err(error) => {
@@ -118,13 +118,6 @@ impl DivergenceFile {
             Ok(()) | Err(_) => (self.peers, self.is_failing) = (peers, false),
         }
     }
-}
-
-/// Durably creates the file `DECLARED_WRONG`. It is created directly instead of through a temporary
-/// file, which might fail on a full disk. That is safe because the file is empty.
-fn create_marker(directory: &Path) -> io::Result<()> {
-    File::create(directory.join(DECLARED_WRONG))?.sync_all()?;
-    File::open(directory)?.sync_all()
 }
 
 fn parse(line: &str) -> Option<(LearnerId, Slot)> {
