@@ -34,8 +34,8 @@ use crate::timer::{Out, Timer};
 use crate::voting::{DiskLimits, PendingReply, RosterOutcome, Voting, check_ballot_owner};
 use crate::{chunks, disk_positions};
 
-/// The timer that retries the deferred votes. It fires after the current batch, by which time more
-/// space has been preallocated in the journal.
+/// The timer that retries the deferred votes. It fires after the current batch. Between batches,
+/// `VoteLog` preallocates journal space for the votes that didn't fit.
 const PREALLOCATED: NamedTimer = NamedTimer::new("preallocated");
 
 /// An acceptor.
@@ -134,8 +134,8 @@ impl Acceptor {
         }
     }
 
-    /// Sends the pending reply if `ballot` is higher than the promised ballot, because one reply
-    /// can't cover two ballots.
+    /// Sends the pending reply if that reply is for a ballot below `ballot`. One reply can't cover
+    /// two ballots, so it must leave before the promise rises to `ballot`.
     fn flush_reply_below(&mut self, ballot: Ballot, effects: &mut Out) {
         if ballot > self.head().promised {
             self.flush_reply(effects);
@@ -205,8 +205,8 @@ impl Acceptor {
     }
 
     /// Records `received` if these rosters are newer than the known ones. If they include a next
-    /// roster, this is a vote. The caller must then have checked that the vote's ballot belongs to
-    /// the sender.
+    /// roster (`heir`), recording them is this acceptor's vote for that roster. In that case, the
+    /// caller must have checked that the sender owns the ballot in `heir`.
     fn record_rosters(&mut self, received: &Rosters, effects: &mut Out) {
         let outcome = self.voting.on_rosters(received, effects);
         if received.heir.is_some() && outcome != RosterOutcome::Refused {
@@ -231,8 +231,9 @@ impl Acceptor {
     }
 
     fn on_form(&mut self, from: ClientId, request: u64, step: FormStep, effects: &mut Out) {
-        // An acceptor that is waiting to join adopts the newer roster in a `Join` request. All
-        // members of the roster that it knew may have left in the meantime.
+        // An acceptor that is waiting to join adopts the newer roster in a `Join` request. It may
+        // have no other source for that roster, because all members that it knows may have left the
+        // cluster while it waited.
         if let FormStep::Join { cluster, rosters, .. } = &step
             && self.standing().cluster == Some(*cluster)
             && rosters.now.announces(self.config.id)
@@ -369,9 +370,10 @@ impl Role for Acceptor {
     /// Handles the messages that aren't part of Paxos:
     ///
     /// - It relays messages between proposers, which have no connections to each other.
-    /// - It confirms the padding with which a proposer measures its bandwidth.
-    /// - It forwards a learner's `Settle` request to the leader, for a learner that can't reach the
-    ///   leader itself.
+    /// - It reports how much padding has arrived in a `LinkProbe`, which a proposer sends to
+    ///   measure its bandwidth.
+    /// - It forwards `Settle` requests to the leader. A learner that can't reach the leader sends
+    ///   them here, to get the slots chosen that its reads are waiting for.
     /// - It answers an operator's request for the votes.
     fn on_control(
         &mut self,

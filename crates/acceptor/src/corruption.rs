@@ -18,9 +18,9 @@ pub(crate) struct Corruption {
 impl Corruption {
     /// Shortens `fetch` so that it ends before the first unreadable vote.
     ///
-    /// Returns `None` if the first requested vote is unreadable. The acceptor must then send no
-    /// reply at all, so that the request times out. Only a timeout makes the leader ask another
-    /// acceptor.
+    /// Returns `None` if the first requested vote is unreadable. The acceptor must then not reply,
+    /// not even with an empty list of values, because the leader turns to another acceptor only
+    /// after its request has timed out.
     pub(crate) fn readable_part(&self, fetch: Fetch, floor: Slot) -> Option<Fetch> {
         match self.unreadable.range(fetch.first.max(floor)..).next() {
             None => Some(fetch),

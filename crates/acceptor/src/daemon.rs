@@ -21,8 +21,8 @@ pub fn open(setup: Setup, data_dir: &Path) -> Result<Service, Failure> {
     Ok(recover(setup, data_dir)?)
 }
 
-/// Like `open`, but returns the error as a `Halt`, which has no advice for the operator yet. A
-/// server can then add the advice that fits the way it is deployed.
+/// Like `open`, but returns the error as a `Halt`, which only says what went wrong. The `Failure`
+/// from `open` adds advice for the operator of a daemon, and a server needs different advice.
 pub fn recover(setup: Setup, data_dir: &Path) -> Result<Service, Halt> {
     let config = Config::new(AcceptorId(setup.id), &setup.cluster);
     let segment_bytes = setup.cluster.tuning.segment_bytes.next_multiple_of(4096);

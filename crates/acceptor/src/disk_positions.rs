@@ -13,9 +13,10 @@
 //! raise its position again, and hide the rollback.
 //!
 //! A delayed Promise carries an old position, but it never makes an intact disk look rolled back.
-//! An acceptor reports its position to a leader only until it promises a higher ballot. The other
-//! acceptors store that position only while their promised ballot is that leader's. So every stored
-//! position that a later Phase 1 finds is at most the position in the disk's own Promise.
+//! Suppose that a2 promises ballot 7 at position 500, and its Promise is delayed. The other
+//! Promises for ballot 7 contain only positions that came from leaders of lower ballots, because an
+//! acceptor stores positions only from the leader of its promised ballot. And a2 stopped reporting
+//! to those leaders when it promised ballot 7. So none of these positions for a2 is above 500.
 
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions, POSITION_STEP};
 use synod_protocol::{Ballot, ClusterVersion, ProposerId};
@@ -26,16 +27,19 @@ use crate::record::Record;
 
 /// The position that an acceptor reports for its own disk.
 ///
-/// Below cluster version 3, the position is rounded down to a multiple of `POSITION_STEP`. From
-/// version 3 on, the acceptor reports the exact position of its last vote if that is higher. It
-/// can't do so earlier, because it might still be downgraded to a release that always rounds, and
-/// the lower, rounded position would look like a rollback.
+/// Below cluster version 3, the acceptor reports its position rounded down to a multiple of
+/// `POSITION_STEP` (100). From version 3 on, it reports the higher of two numbers: that rounded
+/// position, and the exact position of its last vote. This must wait for version 3, because until
+/// then the acceptor may be downgraded to a release that always rounds. A report of 523 followed by
+/// 500 would then look like a rollback.
 ///
-/// Only votes and rosters advance the exact position, for two reasons:
+/// Only records with votes or rosters advance the exact position. The other records don't, for two
+/// reasons:
 ///
-/// - Storing another disk's position takes a record. If that record counted, acceptors would
-///   endlessly store each other's new positions.
-/// - If a promise counted, it could make up for a lost vote, and hide the loss.
+/// - Storing another disk's position takes a record. If that record advanced the position,
+///   acceptors would endlessly store each other's new positions.
+/// - A promise could hide a lost vote. A disk that has lost its vote at position 523 would be back
+///   at 523 after its next promise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct OwnPosition {
     /// The position just after the last vote or roster. It starts at the position that the disk had
@@ -80,8 +84,9 @@ impl OwnPosition {
     }
 
     /// Returns this disk's position for `check`, which compares it with the position that other
-    /// processes remember. Below cluster version 3 this is the true number of records, because only
-    /// reported positions need rounding.
+    /// processes remember. From cluster version 3 on, this is the reported position. Below version
+    /// 3, it is the unrounded number of records, which is safe to use because it isn't sent to any
+    /// process.
     pub(crate) fn for_check(self, head: &Head) -> DiskPosition {
         self.exact.map_or(DiskPosition { position: head.position, ..head.disk() }, |_| self.of(head))
     }

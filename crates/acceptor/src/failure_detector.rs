@@ -5,10 +5,13 @@
 //! wrong answer can cause or delay an election, but can't affect safety.
 //!
 //! On a congested link, the leader's heartbeats wait behind its large messages. So the leader also
-//! counts as alive during a *transfer*, in which the bytes of an incomplete message keep arriving.
-//! But the acceptor can't tell what that message is. On a very slow link, it may be a probe from a
-//! leader that has stepped down. `Leadership` keeps such probes from counting as heartbeats, which
-//! would block every election.
+//! counts as alive during a *transfer*: a message to or from the leader that is still incomplete,
+//! but whose bytes keep moving.
+//!
+//! The acceptor can't tell what an incomplete message is. A leader that has stepped down sends
+//! probes like any other proposer, and on a very slow link even a probe is a transfer. If these
+//! probes counted as heartbeats, the acceptor would never report silence, and no election could
+//! begin. The `Leadership` enum prevents this.
 
 use synod_protocol::role::Delay;
 use synod_protocol::{Ballot, ProposerId};
@@ -22,14 +25,15 @@ enum Leadership {
     /// The leader has sent a Prepare, an Accept or a request for a roster vote since it was last
     /// silent. Transfers count as heartbeats.
     Confirmed,
-    /// A confirmed leader has sent a probe during a transfer. Either it has stepped down, or it is
-    /// checking its quorum before a reconfiguration. Further transfers don't restart the timer,
-    /// because they may all be probes.
+    /// A confirmed leader has sent a probe during a transfer. Either it has stepped down and begun
+    /// a pre-vote, or it still leads and is checking its quorum before a reconfiguration. Further
+    /// transfers don't restart the timer, because they may all be probes.
     Doubted,
     /// The leader was silent, and only a transfer has ended that silence. Transfers count as
     /// heartbeats.
     Presumed,
-    /// A presumed leader has sent a probe, so it has stepped down. Transfers are ignored.
+    /// A presumed leader has sent a probe, which is taken as the pre-vote of a proposer that has
+    /// stepped down. Transfers are ignored.
     Ended,
 }
 

@@ -68,7 +68,8 @@ impl FreeSpace {
         matches!(self.left, Space::DiskFull(_))
     }
 
-    /// Whether the acceptor refuses votes for lack of space.
+    /// Whether the acceptor refuses votes for lack of space. Unlike `is_disk_full`, this stays
+    /// false while the votes still fit into the last bytes of a full disk.
     pub(crate) fn is_full(&self) -> bool {
         self.full
     }

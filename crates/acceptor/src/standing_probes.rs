@@ -54,9 +54,9 @@ impl StandingProbes {
     }
 
     pub(crate) fn record(&mut self, probe: Probe, answer: Answer) {
-        // Don't remember a probe from the proposer of the promised ballot. If a one-way partition
-        // blocked that proposer's messages, it would mistake a repeated reply for proof that they
-        // still arrive.
+        // Don't remember a probe from the leader, that is, the proposer of the promised ballot. The
+        // leader treats a reply as proof that its messages reach this acceptor. But a repeated
+        // reply would be sent even while a one-way partition blocks those messages.
         if probe.from == answer.promised.proposer {
             self.answered.remove(&probe.from);
         } else if self.allowed.contains(&probe.from) {

@@ -4,9 +4,10 @@
 //! slot. It refuses every Prepare and Accept below the promised ballot. Its promise never
 //! decreases, and it votes for only one value in a given slot and ballot (S1).
 //!
-//! Each change is a [`Record`]. Part 6 shows how records change the state, which the handlers read
-//! through `self.durable`. Its `head()` has the promised ballot and the held prefix. That is the
-//! slot up to which this acceptor knows that all slots are chosen, and has their chosen values.
+//! Each change is a [`Record`]. Part 6 (`durable/votes.rs`) shows how records change the state,
+//! which the handlers read through `self.durable`. Its `head()` has the promised ballot and the
+//! held prefix. That is the slot up to which this acceptor knows that all slots are chosen, and has
+//! their chosen values.
 //!
 //! The handlers set no timers, so they are generic over the timer type `T`. Failure detection,
 //! disk space and the batching of replies are in `acceptor.rs`, which can only read the state.
@@ -36,12 +37,12 @@ pub(crate) struct Voting {
     position: OwnPosition,
 }
 
-/// The disk's limits on an Accept. They can prevent votes, which is safe because the reply leaves
-/// those slots out.
+/// The disk's limits on an Accept. Skipping a vote that doesn't fit is safe: the reply doesn't list
+/// that slot, so the leader counts no vote for it.
 pub(crate) struct DiskLimits<F> {
     /// Called for each new vote. Returns whether the vote fits on the disk.
     pub(crate) reserve: F,
-    /// Whether the disk is too full for records that are optional.
+    /// Whether the disk is full. A record that would only extend the held prefix is then skipped.
     pub(crate) is_full: bool,
 }
 
@@ -88,8 +89,9 @@ impl Voting {
         true
     }
 
-    /// One chunk of a promise. It has every vote in the slots above `after` and up to `upto`. It is
-    /// `complete` if no vote lies above `upto`. Otherwise the proposer must ask for the next chunk.
+    /// Builds one chunk of a promise: the votes in the slots above `after`, until they fill
+    /// `chunk_bytes`. The chunk's `upto` field is the last slot that it covers. If a vote lies
+    /// above that slot, `complete` is false, and the proposer must ask for the next chunk.
     pub(crate) fn report_votes(&self, ballot: Ballot, after: Slot, chunk_bytes: u64) -> (Promise, Fills) {
         let head = self.durable.head();
         let (floor, held) = (head.floor, head.held);
@@ -196,7 +198,7 @@ impl Voting {
     }
 
     /// Answers a quorum read with the highest slot that this acceptor has voted in, in any ballot.
-    /// Part 12 explains how a learner uses the answer.
+    /// Part 12 (the learner's `quorum_read/rounds.rs`) explains how the answer is used.
     pub(crate) fn on_quorum_read<T>(
         &self,
         from: LearnerId,
@@ -230,7 +232,7 @@ impl Voting {
 }
 
 impl PendingReply {
-    /// Sends the reply, together with the disk's free space, by which the leader paces itself.
+    /// Sends the reply with the disk's free space, which limits how much the leader proposes.
     pub(crate) fn send<T>(self, free_bytes: u64, effects: &mut Effects<Record, T>) {
         let reply = Accepted { room_bytes: free_bytes, ..self.0 };
         effects.send(reply.ballot.proposer, ToProposer::Accepted(reply));

@@ -69,8 +69,8 @@ impl Client {
         match self.driver().query(RangeQuery::raised_value_limit()).await {
             Ok(Response::Part(page)) => Ok(configured.max(page.count)),
             Ok(_) => Err(Failure::Closed.into()),
-            // Only older releases refuse this query during a restore. They can't raise the limit,
-            // so the configured limit applies.
+            // Newer releases answer this query even during a restore, so this refusal comes from an
+            // older release. Such a release can't raise the limit, so the configured limit applies.
             Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => Ok(configured),
             Err(error) => Err(error),
         }

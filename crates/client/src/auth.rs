@@ -47,8 +47,9 @@ const MAPPED_BYTES: usize = 32 << 20;
 
 /// An Argon2 hasher that returns its working memory to the operating system after each hash.
 ///
-/// The default hasher would waste memory. It allocates its 19 MiB on the heap, and the alignment of
-/// that block prevents the next hash from reusing the block.
+/// The default hasher would waste memory. It allocates its 19 MiB on the heap, where freed memory
+/// stays with the process. And because that block must be aligned, the allocator doesn't reuse it
+/// for the next hash.
 struct Hasher;
 
 impl CustomizedPasswordHasher<PasswordHash> for Hasher {
@@ -188,8 +189,9 @@ impl Client {
         self.query_rights(RangeQuery::user(user, consistency)).await
     }
 
-    /// Reads one user, or all users if `user` is `None`. The result has the passwords as bcrypt
-    /// hashes, which is etcd's format. Below cluster version 5, it has Synod's own hashes instead.
+    /// Reads one user, or all users if `user` is `None`. Besides its own Argon2 hash of a password,
+    /// the cluster stores a bcrypt hash, which is etcd's format. The result has these bcrypt
+    /// hashes. Below cluster version 5, it has the Argon2 hashes instead.
     ///
     /// ```no_run
     /// # use synod_client::{CallError, Client, Consistency};

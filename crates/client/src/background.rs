@@ -56,8 +56,8 @@ pub(crate) struct Background {
     /// a task can delay `close` by holding a receiver.
     closing: fifo_watch::Sender<bool>,
     cleanups: Mutex<Cleanups>,
-    /// The settings for connecting again after the runtime has stopped: the cluster, and the user
-    /// on whose behalf the client acts.
+    /// `send_blocking` connects again after the runtime has stopped. It needs this field, and
+    /// `actor`, the user on whose behalf the client acts.
     cluster: Cluster,
     actor: Option<Actor>,
     affiliation: Arc<Affiliation>,
@@ -80,8 +80,8 @@ enum Cleanups {
         pending: BTreeMap<u64, Operation<Bytes>>,
         last_id: u64,
         /// The leases that `close` is revoking. Dropping a `TrackedLease` reports to its holder
-        /// that the lease has ended, so they are kept here until `close` stops waiting for the
-        /// cleanups.
+        /// that the lease has ended, which isn't true before the revocation. So the leases are kept
+        /// here until `close` stops waiting for the cleanups.
         revoking: Vec<TrackedLease>,
     },
     /// The runtime has stopped, so sending a cleanup blocks the thread. The duration is the unused
@@ -100,8 +100,9 @@ struct ShutdownGuard {
 
 impl Drop for ShutdownGuard {
     fn drop(&mut self) {
-        // Stop renewing the leases, but don't revoke them. A lock holder on another thread may
-        // still be working, so a lease is revoked only when its handle is dropped.
+        // Stop renewing the leases, but don't revoke them. That would release a lock whose holder
+        // may still be working on another thread. Each lease is revoked later, when its holder
+        // drops the lease's handle.
         drop(self.background.leases.stop());
         let mut cleanups = self.background.cleanups();
         if let Cleanups::Running { pending, .. } = &mut *cleanups {

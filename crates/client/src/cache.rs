@@ -101,7 +101,7 @@ struct Contents {
     revision: Revision,
     /// How often `keys` has changed.
     updates: u64,
-    /// The copy has every write that was acknowledged before this time.
+    /// The copy has every write that was acknowledged before this moment.
     confirmed_at: Moment,
     /// The cluster's latest refusal of the task's requests, and when it arrived. Listing the keys
     /// successfully clears this field.

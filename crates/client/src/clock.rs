@@ -50,9 +50,10 @@ pub(crate) fn until(time: Instant) -> Duration {
 pub(crate) struct Deadline {
     /// The time by which the operation must return.
     pub(crate) end: Instant,
-    /// No commit is sent from this time on. A later commit would probably end with an unknown
-    /// outcome, whereas giving up is a definite failure. For example, with a 5 s deadline, no
-    /// commit is sent after 4 s.
+    /// No commit (the operation's final write) is sent from this time on. The reply to a later
+    /// commit would probably miss `end`, and the caller wouldn't know whether the write took
+    /// effect. Giving up instead tells the caller that nothing was written. For example, with a 5 s
+    /// deadline, no commit is sent after 4 s.
     pub(crate) last_commit: Instant,
 }
 
@@ -71,8 +72,8 @@ impl Deadline {
 /// and `attempt` is the duration of the last attempt.
 ///
 /// The backoff is linear instead of exponential, because long pauses would starve the operations
-/// that keep losing. Short pauses are enough for progress, since one writer wins every conflict.
-/// They only serve to reduce the load.
+/// that keep losing. Progress doesn't depend on the pauses, since one writer wins every conflict.
+/// The pauses only reduce the load, so they can be short.
 pub(crate) fn conflict_pause(attempt: Duration, conflicts: u32) -> Duration {
     attempt.saturating_mul(conflicts.min(8)).min(MAX_CONFLICT_PAUSE).mul_f64(host::random())
 }

@@ -84,8 +84,8 @@ impl Endpoints {
                 .map_err(|why| ConnectError::Invalid(format!("the address {address:?} {why}")))?;
         }
 
-        // The first member list that any seed returns, with the index of that seed. It is used in
-        // the error message.
+        // The first roster that any seed returns, with the index of that seed. If connecting fails
+        // anyway, the error message lists this roster's members.
         let roster = &OnceLock::new();
         let ask = |index: usize, pause| async move {
             sleep(pause).await;
@@ -130,23 +130,26 @@ impl Endpoints {
                 () = sleep_until(end) => break,
             }
 
-            // Record all lookups that have finished before choosing a cluster. This always includes
-            // the IP addresses, which resolve without DNS.
+            // Record all address lookups that have finished, so that `judge` can match seeds with
+            // members when it chooses a cluster. The lookup of an IP address has always finished by
+            // now, because it needs no DNS.
             while let Some(Some((address, sockets))) = lookups.next().now_or_never() {
                 seen.record_sockets(&address, sockets);
             }
             let verdict = judge(Caller::Client(&known), &seen);
 
-            // Fetch the lineage of each cluster that `judge` has rejected. `judge` may accept such
-            // a cluster once it knows from which source the cluster was restored or recovered.
+            // `judge` may pass over a cluster only because that cluster's origin is unknown. Fetch
+            // the lineage of each such cluster, because `judge` may accept it if it turns out to be
+            // restored or recovered.
             for other in verdict.lacking_sources().into_iter().filter(|it| lineage_requested.insert(it.id)) {
                 lineages.push(with_lineage(found[&other.id].clone(), other, self.timeout));
             }
 
             match verdict {
                 Verdict::Move(_, Ground::MostAddresses) if !seen.are_mixed() => break,
-                // Keep waiting briefly, because a preferable cluster may just be slow to respond.
-                // Use at most half of the timeout, to leave time for the first request.
+                // A cluster was chosen, but it has few of the seeds, or other clusters have
+                // responded too. Keep waiting briefly, because the remaining seeds may change the
+                // choice. Use at most half of the timeout, to leave time for the first request.
                 Verdict::Move(id, _) => {
                     let chosen = seen.profile(id).expect("a verdict names a cluster that was seen");
                     end = end.min(last_call_for(chosen, began)).min(began + self.timeout / 2);
@@ -194,8 +197,8 @@ impl Endpoints {
                 seeds[*index]
             )
         } else if seeds.iter().any(|seed| matches!(seed, Seed::Unformed)) {
-            // The advice depends on the kind of deployment, which is derived from the cluster's
-            // name. An unformed member reports no name, so use the default.
+            // The advice is worded differently in etcd mode, which is recognized by the cluster's
+            // name. An unformed member reports no name, so use the default wording.
             let remedy = Remedy::Form.worded(Deployment::default());
             format!(
                 "the members that answer know no cluster yet ({all}); {remedy}; otherwise see whether its acceptors are up"

@@ -2,9 +2,10 @@
 //! roster that is in effect. The leader's `reconfig.rs` describes the whole protocol.
 //!
 //! A vote for the next roster follows the same rules as a vote for a value (membership rule M2). It
-//! is refused below the promised ballot, and it raises the promise. So a leader with a higher
-//! ballot either finds the next roster in its Phase 1, or has made sure that this roster never
-//! takes effect.
+//! is refused below the promised ballot, and it raises the promise. So if a quorum votes for a next
+//! roster, every leader with a higher ballot finds that roster in its Phase 1. If that Phase 1
+//! finds no vote, the lower ballot can never get a quorum, because too many acceptors have promised
+//! to refuse it.
 //!
 //! The acceptor votes for whichever roster the leader proposes. It doesn't validate the roster, and
 //! it doesn't determine whose votes count.
@@ -33,19 +34,22 @@ impl Head {
             self.rosters.version()
         );
 
-        // A disk regards itself as removed if a roster numbered above `joined` leaves it out. But a
-        // new disk that is waiting to be admitted must not stop because of an unrelated membership
-        // change (rule M10). So `joined` is raised in three cases.
+        // A disk regards itself as removed if a roster with a number above `joined` leaves it out.
+        // Initially, `joined` is the number of the first roster that the disk knew. But a new disk
+        // that is waiting to be admitted must not stop because of an unrelated membership change
+        // (rule M10). So `joined` is raised to the new roster's number in three cases.
         //
-        // First, the new roster directly follows roster `joined`, and this disk is outside both the
-        // old and the new roster. Its own admission may already be under way.
+        // First, the new roster directly follows roster `joined`, and this disk is in neither of
+        // them. For example, a4 starts to join under roster 3, and an unrelated change creates
+        // roster 4. a4 keeps waiting, because roster 5 may admit it.
         let is_outside =
             |rosters: &Rosters| rosters.now.disks.get(&self.acceptor).copied() != self.formation.disk();
         if rosters.now.number == self.joined + 1 && is_outside(&self.rosters) && is_outside(rosters) {
             self.joined = rosters.now.number;
         }
 
-        // Second, the new roster announces this acceptor as a future member.
+        // Second, the new roster lists this acceptor as a future member, for example after
+        // `etcdctl member add`.
         if is_outside(&self.rosters) && rosters.now.announces(self.acceptor) {
             self.joined = rosters.now.number;
         }

@@ -1,4 +1,5 @@
-//! The Paxos core, part 6: an acceptor's durable state, and how records change it.
+//! The Paxos core, part 6: an acceptor's durable state, and how records change it. The parts are
+//! listed in `deploy/docs/architecture.md`.
 //!
 //! | field | meaning |
 //! |---|---|
@@ -12,10 +13,11 @@
 //!
 //! # The held prefix
 //!
-//! In the paper, a promise reports the votes in all slots that the proposer doesn't know to be
-//! chosen. A Synod proposer starts without a log, so that would be every slot. Acceptors therefore
-//! track which slots are chosen, and report those as one number. They also serve the values of
-//! those slots to learners and leaders that lack them.
+//! In "Paxos Made Simple", a promise reports the votes in all slots that the proposer doesn't know
+//! to be chosen. A Synod proposer stores no log, so after it starts, that would be every slot.
+//! Acceptors therefore track up to which slot the log is chosen, and a promise reports that slot in
+//! place of the votes up to it. They also serve the values of those slots to learners and leaders
+//! that lack them.
 //!
 //! Each Accept carries the leader's *chosen prefix*: the slot up to which that leader knows all
 //! slots to be chosen. It doesn't say which values were chosen, and an older vote may be for a

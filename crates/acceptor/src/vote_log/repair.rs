@@ -28,8 +28,8 @@ pub(super) struct Repair {
     /// The newest corrupt segment. Segments are dropped oldest first, so the repair is complete
     /// once this one is dropped.
     segment: u64,
-    /// The corrupt segment whose highest slot the `Acceptor` has been told. This is set only once
-    /// the segment is closed, because that slot can rise until then.
+    /// Equals `segment` once the `Acceptor` knows the final highest slot in that segment. That slot
+    /// can rise until the segment is closed, that is, until the journal begins a new segment.
     announced: Option<u64>,
     /// The slots with unreadable votes that the `Acceptor` hasn't been told about yet.
     unreadable: BTreeSet<Slot>,
@@ -98,10 +98,11 @@ impl<D: Disk> VoteLog<D> {
 
         if slot > self.head.held {
             self.begin_repair(location.segment()).has_lost_vote = true;
-            // Close the segment, or else seal it, which marks its batches as completely written.
-            // Otherwise a restart would mistake a corrupt last batch for a torn write, and silently
-            // forget its votes. Errors are ignored here, because the process exits with the read
-            // error anyway.
+            // Mark the corrupt batch as completely written. Otherwise, if it is the journal's last
+            // batch, a restart would mistake it for a torn write, and silently forget its votes.
+            // `retire` does this by beginning a new segment. If that fails, `seal` appends a marker
+            // to the current segment. Errors are ignored here, because the process exits with the
+            // read error anyway.
             let _ = self.retire(location.segment()).or_else(|_| self.journal.seal().map(|()| false));
             // Repeat the failed read with `Journal::read`. A failure there makes the journal refuse
             // all further writes.
@@ -140,8 +141,9 @@ impl<D: Disk> VoteLog<D> {
             return Ok(());
         }
 
-        // On a full disk, the corrupt segment may stay in use and gain more votes. So its highest
-        // slot is looked up again each time, until the segment is closed.
+        // On a full disk, the journal may be unable to begin a new segment, and then it keeps
+        // appending votes to the corrupt one. So that segment's highest slot is looked up again
+        // each time, until the segment is closed.
         known.unreadable.append(&mut repair.unreadable);
         if repair.announced != Some(repair.segment) {
             known.last_slot = self.index.slots_through(repair.segment).next().unwrap_or_default();

@@ -28,8 +28,9 @@ impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
     }
 
     fn on_pause(&mut self, acceptor: &mut Acceptor) -> Result<bool, VoteLogError> {
-        // Syncs are slow, so background work is normally put off. But on a full disk, do it anyway:
-        // it may free the space that new votes need.
+        // This hook replaces `on_idle` after a slow sync, when background work would delay the next
+        // batch. On a full disk, do that work anyway, because it may free the space that new votes
+        // need.
         if self.full {
             return self.on_idle(acceptor);
         }

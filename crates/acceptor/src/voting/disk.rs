@@ -60,7 +60,8 @@ impl Voting {
     }
 
     /// Handles a new cluster version. Below version 3, the acceptor rounds down the disk position
-    /// that it reports. From version 3 on, the reported position always covers its last vote.
+    /// that it reports. From version 3 on, it never reports less than the position of its last
+    /// vote.
     pub(crate) fn on_cluster_version(&mut self, version: ClusterVersion) {
         self.position.on_cluster_version(version, self.durable.head());
     }

@@ -234,8 +234,8 @@ async fn measure(
             let filled = load::fill(&degraded.services, keys, degraded.case.value_bytes).await;
             filled.context("the keys could not be put first")?;
             let filled = started_at.elapsed();
-            // The keys were put in order, so they also lie in order in memory, which is
-            // unrealistic. Overwrite random keys to mix them up.
+            // The keys were put in sorted order, so neighbouring keys are also neighbours in
+            // memory. Real writes scatter them. Overwrite random keys to get the same effect.
             BackgroundLoad::start(&degraded.services, &degraded.case).wait_for_replies(keys as u64).await?;
             format!(
                 "{keys} keys put in {filled:.0?}, then as many random ones of them in {:.0?}",

@@ -193,9 +193,9 @@ async fn run_maintenance(
         Ok(())
     };
 
-    // The keys from `first` on will be deleted, and the background clients write only the keys
-    // before `first`. They use the same session as the client that deletes, as the clients of one
-    // gateway would.
+    // The keys with numbers from `first` on will be deleted, so the background clients write only
+    // the keys with lower numbers. The puts and the deletes share one session, as they would if
+    // they all came through one gateway.
     let (client, first) = (synod.client(), case.keys - MAX_DELETED_KEYS.min(case.keys / 2));
     let background = &BackgroundLoad::start(
         &[Service::Synod(client.clone())],

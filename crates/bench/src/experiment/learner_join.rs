@@ -1,10 +1,10 @@
 //! Measures two things in a store with many keys: how long a learner takes to restart, and how much
 //! puts slow down while an empty learner fetches a snapshot.
 //!
-//! First, a learner is killed, and restarts from its checkpoints. Then a continuous load of puts
-//! begins. The keys were loaded in order, so they lie in order in memory, which is unrealistic. The
-//! load therefore runs for a while to mix them up, with as many random puts as there are keys.
-//! After that, these phases are measured:
+//! First, the keys are put in sorted order, and a learner is killed and restarts from its
+//! checkpoints. Then a continuous load of random puts begins. At that point, neighbouring keys are
+//! still neighbours in memory, which is unrealistic. To scatter them, the load runs unmeasured for
+//! as many puts as there are keys. After that, these phases are measured:
 //!
 //! 1. All learners are caught up.
 //! 2. One learner has been killed, and its directory removed.
@@ -55,8 +55,8 @@ pub struct JoinConfig {
     pub case: Case,
     /// The number of sessions over which the puts are spread.
     pub sessions: usize,
-    /// The length of the phases before and after the join. The other phases last as long as the
-    /// learner needs.
+    /// The length of each of the two phases before the learner starts to join, and of the phase
+    /// after the join. The other phases last as long as the learner needs.
     pub window: Duration,
     /// The maximum percentage by which the rate of puts may fall. `None` means no limit.
     pub most_dip_percent: Option<u8>,

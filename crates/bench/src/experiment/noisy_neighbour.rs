@@ -38,10 +38,9 @@ pub use workloads::NeighbourLoad;
 
 /// Warm-up time before the ordinary client is measured.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// The number of times that the phases are repeated. Each phase's measuring time is divided among
-/// these turns.
+/// The number of times that each phase runs. With a measuring window of 10 s, each run lasts 2 s.
 const TURNS: u32 = 5;
-/// The ordinary client's pause between requests in [`Phase::Rare`].
+/// The ordinary client's pause before each pair of a put and a get in [`Phase::Rare`].
 const LOW_RATE_INTERVAL: Duration = Duration::from_millis(40);
 /// The target for the neighbour's throughput in `Phase::Steady`, as a fraction of its throughput in
 /// `Phase::Idle`.
@@ -71,8 +70,8 @@ const PHASES: [Phase; 4] = [Phase::Idle, Phase::Steady, Phase::Rare, Phase::Else
 /// each. The clusters keep their data in `dir`.
 ///
 /// # Errors
-/// If a request of the ordinary client fails, or a process's memory exceeds three times the
-/// `held_bytes` setting.
+/// If a request of the ordinary client fails, or a process's memory exceeds three times the memory
+/// quota of one tenant (the `held_bytes` setting).
 pub async fn run(
     kinds: &[NeighbourLoad],
     shape: &Topology,
@@ -94,8 +93,9 @@ pub async fn run(
     Ok(())
 }
 
-/// Creates both users. Each user may read and write the keys that begin with the user's name. Also
-/// stores 4 MB of data for the neighbour.
+/// Creates the user `ordinary` for the ordinary client, and the user `greedy` for the neighbour.
+/// Each user may read and write the keys that begin with the user's name. Also stores 4 MB of data
+/// for the neighbour.
 async fn prepare(operator: &Client) -> Result<()> {
     for name in ["ordinary", "greedy"] {
         for change in [

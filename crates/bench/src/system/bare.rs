@@ -24,7 +24,7 @@ use crate::process::{Process, ProcessKind, free_ports};
 pub use roles::serve;
 use roles::{REPLY_BYTES, Role, connect};
 
-/// The overhead of a put, in bytes beyond its key and value.
+/// The number of zeros that are sent before each put's key and value, to imitate a put's overhead.
 const HEADER_BYTES: usize = 52;
 
 /// A put's key and value, and the channel that signals its reply.

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::case::{Engine, Topology};
 use crate::process::{Process, ProcessKind, write_file};
 
-/// The timeout for formation, for a request, and for each wait.
+/// The timeout for formation, for a request, and for waiting on a leader or on a process.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time between two status requests.

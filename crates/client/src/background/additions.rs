@@ -1,12 +1,14 @@
 //! Implements `Counter::add` by flat combining (Hendler et al., 2010): one task per key applies all
 //! of the client's waiting additions with a single compare-and-swap.
 //!
-//! An addition is either waiting, or part of the one write in flight. It moves between these states
-//! only while the mutex is held. This has two consequences for a caller that gives up:
+//! An addition is either waiting, or part of the one write in flight. The task holds a mutex while
+//! it removes the additions from the waiting list and submits their write. So a caller that gives
+//! up finds its addition in one of two states:
 //!
-//! - If its addition is still waiting, the caller can withdraw it, and knows that it had no effect.
-//! - Otherwise, the write has already been submitted. A later `Client::settle`, which waits until
-//!   no earlier write can take effect any more, therefore covers that write too.
+//! - The addition is still waiting. The caller withdraws it, and knows that it had no effect.
+//! - The addition's write has already been submitted, and may still take effect. The caller can
+//!   wait that out with `Client::settle`, which returns once no submitted write can take effect any
+//!   more.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,7 +29,8 @@ use crate::outcome::{At, CallError, Failure, Response};
 
 const DENIED: CallError = CallError::Failed(Failure::Refused(Refusal::Denied));
 
-/// The sum after an addition, or `None` if the value or the sum isn't an `i64`.
+/// The counter's value after an addition. It is `None` if the stored value isn't an `i64`, or if
+/// the addition would overflow.
 type Sum = Result<Option<i64>, CallError>;
 
 #[derive(Debug)]
@@ -168,8 +171,9 @@ impl Combiner {
                 None => Ok(true),
             };
 
-            // The put keeps the counter attached to its lease, which the user may not be allowed to
-            // do. If that is why the write was denied, retry without the lease.
+            // If the counter has a lease, the put names that lease so that the counter keeps it.
+            // The user may be allowed to write the key, but not to use the lease. If that is why
+            // the write was denied, retry without the lease.
             if succeeded == Err(DENIED)
                 && let Some(lease) = lease
             {
@@ -206,8 +210,8 @@ impl Combiner {
     /// their IDs, and the latest of their deadlines. Returns `None`, which ends the task, if no
     /// addition is waiting.
     ///
-    /// Later additions must wait for the next round, because this round's read may be older than
-    /// their requests.
+    /// An addition that arrives later waits for the next round. Its result must be based on a read
+    /// that began after its arrival, and this round's read may have begun before.
     fn next_round(&mut self) -> Option<(u64, Deadline)> {
         let mut state = self.additions.state();
         let deadline = state.waiting.get(&self.key)?.values().map(|addition| addition.deadline).max();
@@ -284,9 +288,10 @@ impl Combiner {
 
         // Both writes have a condition that is never true, so they only test permissions.
         //
-        // Test without the lease first. Otherwise, a user who is granted write permission between
-        // the two tests would be denied with the lease and allowed without it. The counter would
-        // then lose its lease needlessly.
+        // Test without the lease first, because the user may be granted write permission between
+        // the two tests. In the opposite order, the test with the lease would then fail, and the
+        // test without it would succeed. The lease would look like the cause, and the counter would
+        // lose it needlessly.
         dry_run(None).await?;
         match dry_run(Some(lease)).await {
             Err(error) if error == DENIED => Ok(false),

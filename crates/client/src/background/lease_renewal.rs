@@ -39,7 +39,8 @@ const MAX_BATCH_LEASES: Cap<usize> = Cap::size(1_024, 1..=3);
 pub(crate) enum LossPolicy {
     /// Keep renewing the lease. If a renewal succeeds, the lease stops counting as lost.
     KeepRenewing,
-    /// Stop renewing the lease, because it belongs to a lock whose holder has stopped working.
+    /// Stop renewing the lease. Locks use this policy, because a lock that was reported as lost to
+    /// its holder must stay lost.
     GiveUp,
 }
 
@@ -337,9 +338,9 @@ pub(crate) async fn renew_leases(driver: &DriverHandle, ids: &[LeaseId]) -> Resu
     Ok(ended)
 }
 
-/// Finds out which of these leases have ended, with one round of queries. The reply to a renewal
-/// has only the number of ended leases. It omits their IDs because every learner must store that
-/// reply in its state.
+/// Finds out which of these leases have ended, with one concurrent query per lease. This is needed
+/// because the reply to a renewal only counts the ended leases. Every learner stores that reply in
+/// its state, where a list of IDs would take too much space.
 async fn find_ended(driver: &DriverHandle, ids: &[LeaseId]) -> Result<Vec<LeaseId>, CallError> {
     let queries: Vec<_> =
         ids.iter().map(|id| driver.query_leases(KeyRange::one(lease_key(id.0.get())))).collect();

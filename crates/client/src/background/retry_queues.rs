@@ -1,8 +1,8 @@
 //! Per-key FIFO queues in which a client's conflicting transactions wait for their next attempt.
 //!
-//! If N transactions on one key retried concurrently, they would make about N²/2 attempts in total,
-//! and one of them could lose every time. With a queue, they take turns, and each needs only one
-//! more attempt unless other clients interfere.
+//! If N transactions on one key retried concurrently, only one of them would succeed in each round.
+//! They would make about N²/2 attempts in total, and one of them could lose every time. With a
+//! queue, they take turns, and each needs only one more attempt unless other clients interfere.
 //!
 //! The queues are only an optimization, and can't cause a deadlock. A turn ends after
 //! `MAX_ATTEMPT_TIME`, even if the transaction is slow, waits for another transaction, or isn't

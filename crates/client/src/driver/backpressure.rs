@@ -1,9 +1,10 @@
-//! Credit-based backpressure between a client's handles, which submit requests, and its driver
-//! task, which sends them to the cluster. When there is no credit, a handle refuses a write without
-//! queuing it.
+//! Backpressure between a client's handles, which submit requests, and its driver task, which sends
+//! them to the cluster. The driver grants *credit*, the number of further writes that it can
+//! accept. When there is no credit, a handle refuses a write without queuing it.
 //!
-//! Refusing writes in the driver would be too late. Under overload, the driver would have no time
-//! left to process replies, and its queue would grow without bound (rule I14 forbids that).
+//! Refusing writes in the driver would be too late. Under overload, the driver would be too busy
+//! refusing writes to process replies, and its queue would grow without bound. Rule I14 of the
+//! specification requires bounded queues.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

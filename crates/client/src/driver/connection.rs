@@ -48,8 +48,8 @@ pub(super) enum Event {
     Receipt(Box<Receipt>),
     /// The history before this revision is compacted at every learner.
     Compacted(Revision),
-    /// A request is waiting while the learner fetches older history. Another learner may be able to
-    /// serve the request immediately.
+    /// A request is waiting, because the learner must first fetch older history from other
+    /// learners. Another learner may be able to serve the request immediately.
     TryPeer,
     /// The range queries with these IDs are waiting in the learner's queue.
     Queued(Vec<u64>),
@@ -103,9 +103,10 @@ pub(super) async fn connect(
         }
         Ok((link, address)) => {
             let peer_cluster = link.profile().map(|profile| profile.id);
-            // Detect a stale roster by comparing the member lists, if the peer has sent its list.
-            // Comparing roster numbers is only the fallback, because the number in the cluster file
-            // may date from before a disaster recovery.
+            // Detect a stale roster by comparing the member lists, if the peer has sent a hash of
+            // its list. Comparing roster numbers is only the fallback. The cluster file may date
+            // from before a disaster recovery, and its roster number then can't be compared with
+            // those of the recovered cluster.
             let is_stale = link
                 .reader
                 .introduction()

@@ -15,8 +15,8 @@ use super::requests::{Request, put};
 use crate::process::{Process, ProcessKind, Usage, free_ports};
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// For how long a request is repeated. Before each measurement, the member is also left idle for
-/// this long.
+/// The duration of a measurement in `Member::repeat`. It is also the idle time before every
+/// measurement.
 const WINDOW: Duration = Duration::from_millis(200);
 /// The largest error of [`Usage::cpu_us`]: one clock tick of user time, and one of system time.
 const TICKS_US: u64 = 20_000;
