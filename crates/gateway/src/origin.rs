@@ -45,8 +45,8 @@ impl Peer {
         self.address
     }
 
-    /// Logs why the client's TLS handshake failed. Logs nothing if the client merely disconnected,
-    /// as a TCP health check does.
+    /// Logs why the client's TLS handshake failed. I/O errors other than invalid data aren't
+    /// logged, because they occur when a client merely disconnects, as a TCP health check does.
     pub(crate) fn log_refusal(&self, error: &LinkError) {
         if matches!(error, LinkError::Io(error) if error.kind() != ErrorKind::InvalidData) {
             return;
@@ -146,8 +146,9 @@ impl DenialLog {
         None
     }
 
-    /// Returns whether a failed TLS handshake or an oversized request may be logged. These refusals
-    /// share the limit on lines with denials, but aren't counted as suppressed denials.
+    /// Returns whether a failed TLS handshake or an oversized request may be logged. Such a line
+    /// counts towards `MAX_LINES`, like the line for a denial. If it is suppressed, `unlogged`
+    /// doesn't increase.
     fn admit_refusal(&self, why: &str, address: IpAddr) -> bool {
         lock(&self.0).claim_line(why, address)
     }

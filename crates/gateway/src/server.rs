@@ -63,8 +63,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// During a shutdown, the gateway closes its connections once no request has been in progress for
-/// this long. It doesn't close them at once, because a client may keep sending requests until it
-/// has read the GOAWAY frame.
+/// this long. Streams, `Lock` and `Campaign` don't count. The gateway doesn't close the connections
+/// at once, because a client may keep sending requests until it has read the GOAWAY frame.
 const DRAIN_QUIET: Duration = Duration::from_millis(200);
 
 /// How long a `synod-server` that is shutting down waits for the cluster to close the gateway's
@@ -114,8 +114,9 @@ pub struct Server {
     poller: JoinSet<()>,
     workers: Vec<mpsc::UnboundedSender<Accepted>>,
     threads: Vec<thread::JoinHandle<()>>,
-    /// Signals that all workers have finished their requests during a shutdown. Each worker holds a
-    /// receiver until it has finished, so the channel closes when the last one has.
+    /// Signals the end of a shutdown: this channel closes when all workers have dropped their
+    /// receivers. A worker drops its receiver when it has finished its requests and closed its
+    /// sessions, or has tried to close them for `CLOSE_TIMEOUT`.
     draining: watch::Sender<()>,
 }
 
@@ -354,8 +355,8 @@ async fn run_worker(
     tokio::select! {
         biased;
         () = stopping.closed() => {}
-        // Don't wait only for the connections to close, because a connection with a watch never
-        // closes by itself. Also stop waiting when only such long-lived RPCs remain.
+        // A connection with a watch never closes by itself. So also stop waiting when the remaining
+        // RPCs are all long-lived, or when the timeout expires.
         _or_timed_out = tokio::time::timeout(REQUEST_TIMEOUT + 2 * DRAIN_QUIET, until_quiet()) => {}
     }
 

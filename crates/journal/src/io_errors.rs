@@ -2,9 +2,13 @@
 //! the daemons and the gateway all use this module.
 //!
 //! An error from the operating system never proves corruption. Only bytes that were actually read
-//! can prove it. A failed read changes nothing, so it is retried. After a failed write or sync, the
-//! content of the disk is unknown. So the process exits instead of retrying (rule S3 of the
-//! specification), and examines the disk at its next start.
+//! can prove it.
+//!
+//! A failed read changes nothing, so it is retried, unless the error usually needs an operator, as
+//! a missing file does. After a failed write or sync, the content of the disk is unknown. So the
+//! process exits instead of retrying (rule S3 of the specification), and examines the disk at its
+//! next start. The exception is a file that can be discarded and written again: that write is
+//! retried if it failed for lack of a resource, such as free space.
 
 use std::error::Error;
 use std::fmt::Display;

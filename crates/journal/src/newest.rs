@@ -4,8 +4,8 @@
 //! A segment's header shows which older segments must exist, but nothing in the older segments
 //! shows that a newer one exists. The mark is moved after a new segment is durable, and before any
 //! batch in that segment is acknowledged. So the mark is never ahead of the journal. It may be
-//! behind or absent after a crash, on a full disk, or after running a release that doesn't maintain
-//! the mark. Each start brings the mark up to date.
+//! behind or absent after a crash, after a failure that `advance` tolerates, or after running a
+//! release that doesn't maintain the mark. Each start tries to bring the mark up to date.
 
 use crate::format::segment_name;
 use crate::io_errors::{is_full, is_transient};
@@ -35,7 +35,8 @@ pub(crate) fn check(marked: Option<u64>, last: Option<u64>) -> Result<(), Error>
     }
 }
 
-/// Moves the mark to `segment`, durably.
+/// Moves the mark to `segment`, durably. After two kinds of failure, described below, it leaves the
+/// mark unchanged and still returns `Ok`.
 pub(crate) fn advance<D: Disk>(disk: &mut D, marked: &mut Option<u64>, segment: u64) -> Result<(), Error> {
     if *marked == Some(segment) {
         return Ok(());

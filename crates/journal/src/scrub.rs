@@ -23,8 +23,9 @@ pub struct SegmentExtent {
     /// The number of the batch that follows this segment's last batch.
     pub(crate) next_batch: u64,
     /// For the segment that is being written, the offset at which its entries end. 0 for an older
-    /// segment. With this offset, the scrub also verifies the seals after the last batch. They must
-    /// be intact, because later batches will be written after them.
+    /// segment. With this offset, the scrub also verifies the seals after the last batch. Recovery
+    /// tolerates a corrupt seal at the end of the journal, but not once a later batch has been
+    /// written after that seal.
     pub(crate) end_offset: u64,
 }
 

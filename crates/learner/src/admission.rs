@@ -48,7 +48,8 @@ use hints::Hints;
 use reply_budget::ReplyBudget;
 use rights::Identities;
 
-/// Milliseconds after which a client should retry if it has used up its reply memory.
+/// Milliseconds after which a throttled client should retry. A get that doesn't fit into the reply
+/// budget may be given a longer delay.
 const RETRY_MS: u64 = 2;
 
 /// The operation for which a client needs admission.
@@ -84,7 +85,7 @@ pub(crate) enum Rejection {
     SuspectedDivergence,
     /// The cluster is loading, and the request has to wait.
     Loading,
-    /// The client has used up its reply memory (I14).
+    /// The client has used up its reply memory, or its tenant's share of the reply budget (I14).
     Throttled {
         /// Milliseconds after which the client should retry.
         retry_ms: u64,
@@ -196,8 +197,9 @@ impl Admission {
             Request::HistoryFetch(HistoryRequest::Key { key, .. }) => {
                 identities.check(client, [Permission::Key(key, Access::Read)], machine)
             }
-            // History pages contain password hashes, which not even the user root may read. So
-            // every client that acts for a user is denied.
+            // `Page` and `Hold` are an archiver's requests. A page has all changes, including
+            // password hashes, which not even the user root may read. So every client that acts for
+            // a user is denied.
             Request::HistoryFetch(HistoryRequest::Page { .. } | HistoryRequest::Hold { .. }) => {
                 if identities.is_restricted(client) { Err(Refusal::Denied) } else { Ok(()) }
             }
@@ -336,7 +338,8 @@ impl Admission {
     }
 
     /// Handles a client's declaration of the user for which it acts. Only the first declaration on
-    /// a connection counts. Fails if the user has exhausted its quota of connections (A8).
+    /// a connection counts. Fails if the user has exhausted its quota of connections (A8). The
+    /// quota doesn't apply to anonymous actors, or to users who have every permission.
     pub(crate) fn on_acts_for<S: Storage>(
         &mut self,
         client: ClientId,
@@ -387,8 +390,10 @@ impl Request<'_> {
         !matches!(self, Request::ReplySpace | Request::Get(_))
     }
 
-    /// Whether the request reveals keys, leases or users, and so needs the loading check. Watch
-    /// events skip the check, because a loading cluster produces no events.
+    /// Whether the request needs the loading check, because it reads keys, leases or users. A query
+    /// for the list of gateways or for the value size limit reads none of these, and neither does
+    /// `Hold`. A single `Get` has passed the check as part of `Gets`. Watch events skip the check,
+    /// because a loading cluster produces no events.
     #[inline(always)]
     fn reveals_keys(self) -> bool {
         match self {
@@ -410,9 +415,9 @@ impl Request<'_> {
         }
     }
 
-    /// Whether the request needs the reply memory check. Gets and watch events skip it here,
-    /// because their handlers make that check with [`Request::ReplySpace`] while they build the
-    /// replies.
+    /// Whether the request needs the reply memory check. `Attach` is exempt. Gets and watch events
+    /// skip the check here, because their handlers make it with [`Request::ReplySpace`] while they
+    /// build the replies.
     #[inline(always)]
     fn needs_reply_memory(self) -> bool {
         !matches!(self, Request::Attach | Request::Gets | Request::Get(_) | Request::WatchEvents(_))

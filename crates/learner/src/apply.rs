@@ -105,13 +105,14 @@ impl<S: Storage> ApplyLoop<'_, S> {
         }
     }
 
-    /// Returns whether the next slot may be applied. Also reacts to two of the stalls: it logs that
-    /// the storage is full, and it starts to fetch missing lease owners.
+    /// Returns whether the next slot may be applied. Also reacts to two of the stalls. It reports
+    /// to `checkpoints` whether the storage is full, and `checkpoints` logs each change. It also
+    /// starts to fetch missing lease owners.
     #[inline]
     fn may_apply(&mut self, effects: &mut Out) -> bool {
         let stall = Stall::find(self.state, self.replication, self.tombstones, self.history);
-        // `Stall::find` returns these three stalls before it checks whether the storage is full. So
-        // they say nothing about that, and the flag keeps its value.
+        // `Stall::find` returns these three stalls before it checks whether the storage is full.
+        // The storage may then be full or not, so report nothing.
         if !matches!(
             stall,
             Some(Stall::TombstoneCollection | Stall::StorageScarce | Stall::UnsupportedClusterVersion)

@@ -2,10 +2,12 @@
 //! archive or disk contains them.
 //!
 //! Each gateway generates a key at startup. It lists all keys that it knows on its *card*, the
-//! record with which it registers at the learners. Learners pass the cards on to each other and to
-//! the gateways. They also keep the card of the last gateway that has left. Every gateway keeps the
-//! oldest few keys that it has seen, and signs with the oldest. All gateways thus converge on one
-//! key, and a restarted gateway gets that key back. The keys are lost only when no running gateway
+//! record with which it registers at the learners. Learners pass the cards on to the other
+//! gateways. Every gateway keeps the oldest few keys that it has seen, and signs with the oldest.
+//! All gateways thus converge on one key.
+//!
+//! A learner also keeps the card of the last gateway that has left. So a restarted gateway gets its
+//! keys back, even if no other gateway is running. The keys are lost only when no running gateway
 //! or learner knows them.
 //!
 //! With etcd's `--auth-token jwt`, a gateway signs with a *lasting* key, which it derives from the
@@ -23,7 +25,8 @@ use sha2::{Digest, Sha256};
 use crate::util::lock;
 
 /// The maximum number of keys that a gateway keeps. Normally all tokens are signed with one key.
-/// More keys are in use only if gateways started while they were partitioned from each other.
+/// Several keys are in use if, for example, gateways started while they were partitioned from each
+/// other.
 const MAX_KEYS: usize = 4;
 
 /// A key consists of its creation time in microseconds, big-endian, followed by 24 random bytes.

@@ -122,9 +122,11 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 }
 
 /// Chooses the status code for an RPC that its client has cancelled: `DeadlineExceeded` if the
-/// client has timed out, and otherwise `Cancelled`. A cancellation in the last eighth of the
-/// timeout counts as timed out. That margin is needed because `elapsed` starts only when the
-/// request arrives, which is later than the client's timer.
+/// client has timed out, and otherwise `Cancelled`.
+///
+/// The client starts its timer before the request arrives here, so its timeout expires while
+/// `elapsed` is still a little shorter. A cancellation in the last eighth of the timeout therefore
+/// counts as timed out.
 fn abandoned_code(elapsed: Duration, timeout: Option<Duration>) -> Code {
     if timeout.is_some_and(|timeout| elapsed >= timeout - timeout / 8) {
         Code::DeadlineExceeded

@@ -6,8 +6,8 @@
 //!
 //! - An acceptor's journal corresponds to etcd's write-ahead log.
 //! - A slot corresponds to a proposal.
-//! - A *step* is one iteration of a process's event loop. A learner's step corresponds to a commit
-//!   to etcd's backend.
+//! - A *step* is one iteration of a process's event loop. The process's counters call steps
+//!   `turns`. A learner's step corresponds to a commit to etcd's backend.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,8 +34,9 @@ const SLOW_STEP_US: u64 = 1 << 17;
 #[derive(Default)]
 struct Peer {
     /// The number of seconds for which the process didn't respond, as far as the polls show. It is
-    /// exported as etcd's count of failed sends to a peer, whose rate etcd's alert checks. If
-    /// failed polls were counted instead of seconds, that rate would depend on the scrape interval.
+    /// exported as etcd's count of failed sends to a peer, and etcd's alert checks how fast that
+    /// count grows. A count of failed polls would be unsuitable, because its growth would depend on
+    /// the scrape interval.
     failures: u64,
     round_trips: DurationHistogram,
     /// The durations of an acceptor's syncs or a learner's steps, as the process last reported
@@ -65,9 +66,10 @@ struct ExpiredLeases {
 }
 
 impl ExpiredLeases {
-    /// Updates the total from the learners' current `counts`. Uses the first learner that was in
-    /// the last poll too, and whose count hasn't dropped, and adds the increase of its count. If
-    /// there is no such learner, adds the highest count.
+    /// Updates the total from the learners' current `counts`. All learners count the same expiries,
+    /// so the increase of one learner's count is enough. That learner must have answered the last
+    /// poll too, and its count must not have dropped. If there is no such learner, all counts are
+    /// assumed to have started from 0 since the last poll, and the highest count is added.
     fn update(&mut self, counts: BTreeMap<NodeId, u64>) {
         let Some(highest) = counts.values().max() else { return };
         let increase = counts.iter().find_map(|(node, count)| count.checked_sub(*self.counts.get(node)?));
@@ -100,7 +102,8 @@ pub(super) struct Processes {
     dropped_revisions: u64,
     /// The total number of slow steps of all learners, across their restarts.
     slow_applies: u64,
-    /// The total number of slow steps of all proposers, across their restarts.
+    /// The total number of slow steps of all proposers, across their restarts. It is exported as
+    /// etcd's count of heartbeats that the leader sent late.
     late_heartbeats: u64,
     /// The number of learners that are fetching a snapshot.
     transfers: usize,

@@ -3,8 +3,9 @@
 //! etcdctl 3.4 sends `http://10.0.0.1:2379`, and etcd's Go client 3.5.0 sends `#initially=[...]`.
 //! gRPC's C core sends its list of endpoints, or the path of a socket. The h2 crate rejects all of
 //! these. A filter therefore scans the header blocks before h2 sees them, and overwrites each byte
-//! of an invalid authority with `~`. That leaves all lengths in the frame and in HPACK, the header
-//! compression, unchanged (RFC 9113, 6.2; RFC 7541, 5 and 6).
+//! of an invalid authority with `~`. The number of bytes stays the same, so no length field has to
+//! be rewritten, either in the frame (RFC 9113, 6.2) or in HPACK, HTTP/2's header compression (RFC
+//! 7541, 5 and 6).
 //!
 //! The filter also limits h2's memory. h2 reads all available frames before any request handler can
 //! run, and needs a few hundred bytes for each. The filter therefore counts the frames, and makes
@@ -158,7 +159,8 @@ pub fn filter_authorities(reader: impl AsyncRead + Unpin) -> impl AsyncRead + Un
     AuthorityFilter::new(reader, Arc::default())
 }
 
-/// Overwrites the authority in the header block that starts at `at`, unless it is valid.
+/// Overwrites the authority in the header block that starts at `at`, if the authority is invalid or
+/// `huffman_decode` can't decode it.
 fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
     loop {
         // The first bits give the kind of the HPACK field, and thus the number of `bits` that
@@ -218,8 +220,9 @@ fn read_integer(bytes: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
     None
 }
 
-/// Decodes a Huffman-coded string. Returns `None` if it has a symbol of more than 8 bits, because
-/// such symbols don't occur in host names.
+/// Decodes a Huffman-coded string. Returns `None` if the string has a symbol of more than 8 bits.
+/// Such symbols don't occur in host names or IPv4 addresses, but the brackets around an IPv6
+/// address are among them.
 fn huffman_decode(encoded: &[u8]) -> Option<Vec<u8>> {
     let (mut text, mut code, mut bits) = (Vec::new(), 0, 0_usize);
     for bit in encoded.iter().flat_map(|byte| (0..8).rev().map(move |shift| byte >> shift & 1)) {

@@ -166,9 +166,9 @@ impl ClientPool {
         let users: Vec<_> = lock(&self.users).values().cloned().collect();
         join_all(users.iter().chain([&self.base_context]).map(|ctx| ctx.client.close())).await;
 
-        // Closing those clients has failed the requests that were waiting for locks. The admin
-        // client deletes the lock keys of those requests, so close it last. Its `close` waits for
-        // the deletes.
+        // Now that those clients are closed, the requests that were waiting for locks fail. Their
+        // lock keys are deleted through `admin_client`, the gateway's own unrestricted client, so
+        // close that client last. Its `close` waits for the deletes.
         if let Err(error) = self.base_context.admin_client.close().await {
             tracing::warn!(
                 %error,

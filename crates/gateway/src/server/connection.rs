@@ -99,8 +99,8 @@ pub(crate) async fn serve(
         Either::Left(socket) => {
             (socket.peer_address()?.ip(), socket.local_address()?.ip().to_canonical().is_loopback())
         }
-        // Browsers can't connect to a Unix socket, so the check against DNS rebinding is
-        // unnecessary. That check applies only to loopback connections, so don't count this as one.
+        // `is_loopback` turns on the check against DNS rebinding, an attack through a browser.
+        // Browsers can't connect to a Unix socket, so leave the check off.
         Either::Right(_) => (Ipv4Addr::LOCALHOST.into(), false),
     };
 
@@ -203,9 +203,10 @@ impl Connection {
             // A proxy that translates JSON to gRPC sets this header. The certificate is then the
             // proxy's, and doesn't identify the client.
             SubjectCounts::InGrpc if is_grpc => !request.headers().contains_key("grpcgateway-accept"),
-            // etcd passes JSON requests through such a proxy of its own, which sets that header
-            // only if the request has `Accept`. Go clients don't send `Accept`. So for them, as in
-            // etcd, a certificate without a common name applies in JSON too.
+            // In JSON, a common name is always ignored. A certificate without a common name still
+            // applies (as `NAMELESS`) if the request has no `Accept` header, which Go clients don't
+            // send. This mimics etcd: its built-in JSON proxy sets `grpcgateway-accept` only for a
+            // request that has `Accept`.
             SubjectCounts::InGrpc => name.is_none() && !request.headers().contains_key("accept"),
             SubjectCounts::Never => false,
         };
@@ -247,8 +248,9 @@ impl Connection {
         let content_type =
             request.headers().get(CONTENT_TYPE).map_or(&b""[..], |content_type| content_type.as_bytes());
         let is_grpc = content_type.starts_with(b"application/grpc");
-        // The checks of `Host` protect against browsers, and gRPC over HTTP/2 is exempt from them.
-        // Browsers don't speak HTTP/2 without TLS, and gRPC clients send all kinds of host names.
+        // The checks of `Host` protect against DNS rebinding in a browser. gRPC over HTTP/2 is
+        // exempt, because gRPC clients send all kinds of host names. That is safe: browsers speak
+        // HTTP/2 only over TLS, and with TLS the browser itself detects a wrong name.
         let is_web = !(is_grpc && request.version() == Version::HTTP_2);
 
         let PortPlan { config, rules } = &*self.port;

@@ -30,7 +30,8 @@ const ROLES: &str = "roles";
 
 /// The etcd alarms that make `/health` fail.
 const ALARMS: [&str; 2] = ["NOSPACE", "CORRUPT"];
-/// The check that makes `/health` fail if a role of this server isn't ready or is unreliable.
+/// The name of an extra check in `/health`. It fails if a role of this server isn't ready, or has
+/// another problem for which etcd has no alarm (`Condition::defects`).
 const VOTE: &str = "vote";
 
 /// Responds to a health check, `/version` or `/metrics`. Returns `None` for any other path.

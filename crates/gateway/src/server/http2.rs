@@ -37,7 +37,8 @@ use crate::server::rules::PortRules;
 use crate::server::unread;
 
 /// The largest flow-control window of one stream. The window limits the stream's unread bytes. This
-/// size holds about 70,000 lease renewals, and lets a large value arrive in two round trips.
+/// size holds about 70,000 lease renewals. A client can send one window per round trip, so a value
+/// of 1.5 MiB needs two round trips.
 const STREAM_WINDOW_BYTES: u64 = 1 << 20;
 /// A connection's window is this many times as large as a stream's, so an RPC that reads nothing
 /// doesn't block the others. With a small memory quota, both windows shrink so that the
@@ -53,8 +54,9 @@ const MAX_RESETS: usize = 1 << 16;
 const RESET_DURATION: Duration = Duration::from_secs(10);
 
 /// Maximum number of concurrent RPCs on a connection, given the per-tenant memory quota
-/// `held_bytes`. It is twice the number that fits into the quota, so a client reaches the quota
-/// first and gets an error. At this limit, its RPCs would silently wait instead.
+/// `held_bytes`. A client that reaches this maximum silently queues its further RPCs, whereas a
+/// client that reaches the quota gets an error. The error is preferable, so the maximum is twice
+/// the number of RPCs that fit into the quota.
 pub(crate) fn max_calls(held_bytes: u64) -> u32 {
     (held_bytes / SMALL_MESSAGE_BYTES as u64 * 2).clamp(1 << 10, 1 << 20) as u32
 }
@@ -234,7 +236,7 @@ struct BodySender {
     body: Body,
     /// Whether each frame must be written before the next frame is produced.
     is_paced: bool,
-    /// Whether a paced response is waiting for its last frame to be written.
+    /// Whether a paced response is waiting for its most recent frame to be written.
     is_writing: bool,
 }
 

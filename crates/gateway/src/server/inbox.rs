@@ -25,8 +25,8 @@ use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 use crate::util::lock;
 
-/// Smaller frames are copied into chunks of this size. Otherwise each small frame would keep its
-/// whole read buffer alive.
+/// Frames below this size are copied into chunks of about this size. Otherwise each small frame
+/// would keep its whole read buffer alive. A frame that arrives in an empty inbox isn't copied.
 const CHUNK_BYTES: usize = 4 << 10;
 
 /// A handle to the unread bytes of one request.
@@ -34,8 +34,8 @@ const CHUNK_BYTES: usize = 4 << 10;
 pub(super) struct Inbox(Arc<Mutex<Unread>>);
 
 struct Unread {
-    /// h2's stream for the request's body. After the request is abandoned, it becomes `None` when
-    /// the body ends or `drain` takes the stream.
+    /// h2's stream for the request's body. It is `None` only if the request is abandoned, and
+    /// either the body has ended or `drain` has taken the stream.
     stream: Option<RecvStream>,
     /// Whether the handler has dropped the body, or the request has exceeded the memory quota.
     /// Further data is then discarded.
@@ -165,8 +165,9 @@ impl Unread {
         self.charge();
     }
 
-    /// Resizes the reservation to cover the unread bytes. If that exceeds the memory quota, the
-    /// request fails.
+    /// Resizes the reservation to cover `head_bytes` and the unread bytes. The unread bytes are
+    /// charged only if they exceed `SMALL_MESSAGE_BYTES`. If the reservation would exceed the
+    /// memory quota, the request fails.
     fn charge(&mut self) {
         let bytes = if self.bytes > SMALL_MESSAGE_BYTES { self.bytes } else { 0 };
         if let Err(error) = self.reservation.resize(self.head_bytes + bytes) {

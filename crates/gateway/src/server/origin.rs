@@ -9,9 +9,13 @@
 //!   page read the response. That name then appears in `Host`, so the gateway rejects names that
 //!   aren't its own.
 //!
-//! The check against DNS rebinding applies only to loopback connections without TLS. With TLS, the
+//! The check against DNS rebinding applies to loopback connections without TLS. With TLS, the
 //! browser itself detects the wrong name. Connections from other hosts may use any name, because
-//! load balancers and services have their own names.
+//! load balancers and services have their own names. There are two exceptions:
+//!
+//! - If a request has an `Origin` that `--cors` doesn't allow, its `Host` must always be one of the
+//!   gateway's own names.
+//! - In etcd mode, `--host-whitelist` can restrict the names on a port: see `unlisted_host`.
 
 use hyper::header::{self, HOST, HeaderMap, HeaderValue, ORIGIN};
 use hyper::{Request, StatusCode};

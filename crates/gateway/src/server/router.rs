@@ -24,8 +24,8 @@ use crate::server::health;
 use crate::settings::RETRY_PAUSE;
 use crate::watch;
 
-/// The memory that is charged for a long-lived RPC, in addition to its headers and its messages.
-/// Streams and waiting `Lock` or `Campaign` requests are long-lived.
+/// The memory that is charged for a long-lived ("lasting") RPC, in addition to its headers and its
+/// messages. The long-lived RPCs are `Watch`, `LeaseKeepAlive`, `Observe`, `Lock` and `Campaign`.
 const LASTING_CALL_BYTES: usize = 8 << 10;
 
 type ResponseFuture<'a> = BoxFuture<'a, Result<Response<Body>, Status>>;

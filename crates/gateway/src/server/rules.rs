@@ -14,7 +14,9 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SubjectCounts {
     Always,
-    /// Only in gRPC requests, as in etcd with `--client-cert-auth`.
+    /// Only in gRPC requests that don't come from a JSON proxy, as in etcd with
+    /// `--client-cert-auth`. `Connection::identity_in` has a special case for certificates without
+    /// a common name.
     InGrpc,
     Never,
 }
@@ -25,8 +27,8 @@ pub(crate) struct PortRules {
     pub(crate) subject_counts: SubjectCounts,
     pub(crate) serves_grpc: bool,
     pub(crate) serves_json: bool,
-    /// The only host names that a request may have in `Host`. An empty list allows all names. gRPC
-    /// requests are exempt.
+    /// The only host names that a request may have in `Host`. An empty list, or the entry `*`,
+    /// allows all names. gRPC requests over HTTP/2 are exempt.
     pub(crate) only_hosts: Vec<String>,
     /// The CORS origins whose web pages may send requests. `*` allows all origins.
     pub(crate) origins: Vec<String>,

@@ -29,9 +29,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Frames below this size aren't monitored.
 const MIN_FRAME_BYTES: usize = 4 << 10;
 
-/// Limits the unsent bytes that the kernel queues for a client. With megabytes in that queue, the
-/// gateway would see no progress for a long time, and a slow reader would look stalled. The option
-/// doesn't limit the bytes in flight.
+/// Limits the unsent bytes that the kernel queues for a client, with the socket option
+/// `TCP_NOTSENT_LOWAT`. With megabytes in that queue, the gateway would see no progress for a long
+/// time, and a slow reader would look stalled. The option doesn't limit the bytes in flight.
 #[cfg(target_os = "linux")]
 pub(super) fn limit_unsent_bytes(socket: &std::net::TcpStream) {
     const MAX_UNSENT_BYTES: u32 = 256 << 10;

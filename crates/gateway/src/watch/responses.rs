@@ -73,10 +73,10 @@ pub(super) fn encoded_events(Changes { events, encoded }: &Changes, with_previou
 
 /// Appends one response to `responses`, split into fragments if it is too large.
 ///
-/// A response may have to be split even if the client hasn't set `wants_fragments`. A client that
-/// supports fragments still reassembles them. Any other client takes each fragment for a whole
-/// response, and would see only part of a revision. So without `wants_fragments`, the split falls
-/// between two revisions, unless one revision alone is too large.
+/// A response that is too large is split even if the client hasn't asked for fragments
+/// (`wants_fragments` is false). Some of these clients reassemble fragments anyway. The others take
+/// each fragment for a whole response, and so could see only a part of a revision. For their sake,
+/// the split then falls between two revisions, unless one revision alone is too large.
 fn push_fragments(
     events: Vec<api::Event>,
     wants_fragments: bool,

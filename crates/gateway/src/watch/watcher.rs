@@ -190,11 +190,12 @@ impl Watcher {
             }
         }
 
-        // If the revision before the watch's start is compacted, the events of the first revision
-        // are sent without their previous records. Kubernetes reacts to that by listing again.
+        // The previous records of the first revision's events belong to the revision before the
+        // watch's start. If that revision is compacted, they are omitted, as in etcd. Kubernetes
+        // reacts to a missing previous record by listing the keys again.
         //
-        // Check this before fetching events. Otherwise they would stay in memory during the check,
-        // without being counted against the memory limits.
+        // Check for the compaction before fetching events. Otherwise the events would stay in
+        // memory during the check, without being counted against the memory limits.
         let hides_previous =
             self.request.prev_kv && self.after < now && self.compaction_error(self.after).await.is_some();
 
@@ -265,8 +266,12 @@ impl Watcher {
     }
 
     /// Watchers of the same keys receive the same `changes`, which are encoded only once. Returns
-    /// that encoding, and the charge for its memory. Returns `None` if this watcher's next response
-    /// would contain other events, or if the memory limits are reached.
+    /// that encoding, and the charge for its memory. Returns `None` in these cases:
+    ///
+    /// - The watcher can't send exactly these events: it has filters or older unsent events, or the
+    ///   last revision in `changes` is incomplete.
+    /// - `changes` is empty, or too large to be shared.
+    /// - A memory limit is reached.
     fn shared_encoding(&self, changes: &Changes) -> Option<(Bytes, Charge)> {
         let has_whole_revisions =
             self.events.is_empty() && changes.events.last()?.revision <= self.changes.revision();
@@ -348,7 +353,9 @@ impl Watcher {
         self.buffer(changes).await
     }
 
-    /// Sends a progress notification, unless there are events to send.
+    /// Brings the watch up to the cluster's current revision, and sends a progress notification
+    /// unless that has sent events. Skips this notification if the current revision can't be read,
+    /// or if the watch starts in the future.
     async fn notify_progress(&mut self) -> Result<(), Closed> {
         self.postpone_progress();
         let responses = self.responses;

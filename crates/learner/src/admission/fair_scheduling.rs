@@ -11,7 +11,8 @@
 //!
 //! A busy learner must not look dead, or its clients would move their load to another learner. So a
 //! step ends after a bounded amount of query work, even in the middle of a round or with a single
-//! tenant. The learner also reports regularly to clients which of their queries wait here.
+//! tenant. It goes on only if the waiting requests take too much memory. The learner also reports
+//! regularly to clients which of their queries wait here.
 //!
 //! Writes are scheduled by the leader, not here. To support that, this learner reports to the
 //! leader which tenants' transactions are expensive to execute.
@@ -35,16 +36,16 @@ use synod_store::Storage;
 use crate::state::State;
 use crate::timer::{Out, Timer};
 
-/// The values that a get or a transaction has read are returned regardless of the reply budget and
-/// the limit on transaction results, if they take at most this many bytes.
+/// The size up to which the result of a read counts as small. Neither the reply budget nor the
+/// limit on transaction results holds back a small result of a get or a transaction.
 pub(super) const SMALL_READ_BYTES: u64 = 4 << 10;
 /// Bytes that a record or an event takes in a reply, in addition to its key and values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
 /// A step serves no more jobs once it has done this many bytes of work on range queries and
-/// watches.
+/// watches, unless the queued jobs take too much memory.
 const MAX_STEP_BYTES: u64 = 4 << 20;
-/// A page of a range query adds to the work of a step for each key that it has counted, but for at
-/// most this many keys. A higher count came from an index, so those keys weren't scanned.
+/// Each key that a range query counts adds `KEY_BYTES` to the step's work, up to this many keys per
+/// page. A higher count came from an index, so those keys weren't scanned.
 const MAX_COUNTED_KEYS: u64 = 10_000;
 /// Milliseconds between two reports to clients that their queries are still queued. This is well
 /// below a client's shortest timeout, 300 ms.
@@ -105,7 +106,8 @@ pub(super) struct Scheduler {
     is_active: bool,
     /// Bytes of work on range queries and watches in this step.
     step_bytes: u64,
-    /// The sum of `step_bytes` over the earlier steps since `queue` was last empty.
+    /// The sum of `step_bytes` over the earlier steps since `queue` was last empty. While it
+    /// exceeds `MAX_STEP_BYTES`, the learner reports the queued queries to their clients.
     busy_bytes: u64,
     /// Whether this step has stopped in the middle of a round. The next step continues that round.
     is_round_interrupted: bool,
@@ -114,11 +116,11 @@ pub(super) struct Scheduler {
     is_queued_timer_set: bool,
     /// For each tenant with expensive transactions, the estimated bytes of work of its next one.
     txn_costs: BTreeMap<CallerId, u64>,
-    /// The estimates that have changed in this batch, and must be reported to the leader.
+    /// The estimates that have changed in this step, and must be reported to the leader.
     unreported_costs: BTreeMap<CallerId, u64>,
     /// A transaction is expensive if its work exceeds this many bytes.
     cheap_txn_bytes: u64,
-    /// Bytes of each owner's replies in this batch.
+    /// Bytes of each owner's replies in this step.
     reply_bytes: BTreeMap<MemoryOwner, u64>,
     /// The limit on each entry of `reply_bytes`. The same number also limits the total memory of
     /// the jobs in `queue`.
@@ -269,7 +271,7 @@ impl Scheduler {
         }
     }
 
-    /// Whether another reply may be built for this client in this batch.
+    /// Whether another reply may be built for this client in this step.
     pub(super) fn has_reply_memory(&self, client: ClientId) -> bool {
         self.reply_bytes.get(&self.memory_owner(client)).is_none_or(|bytes| *bytes < self.max_bytes)
     }
@@ -331,7 +333,7 @@ impl Scheduler {
         }
     }
 
-    /// Counts `bytes` against the client's reply memory until the end of the batch.
+    /// Counts `bytes` against the client's reply memory until the end of the step.
     pub(super) fn reserve_reply_memory(&mut self, client: ClientId, bytes: u64) {
         self.is_dirty = true;
         *self.reply_bytes.entry(self.memory_owner(client)).or_default() += bytes;
@@ -340,10 +342,13 @@ impl Scheduler {
     /// The size limit, in bytes, of the read results of this client's next transaction.
     ///
     /// There is no limit until the client's replies in this step reach a threshold. After that,
-    /// only small results are sent. The threshold is twice the reply memory, because a chosen
-    /// transaction can't be deferred like a read. On a gateway's shared connection it is only a
-    /// quarter of the reply memory: each gateway thread has such a connection, and a gateway can
-    /// read omitted results from the history.
+    /// only small results are sent. The threshold depends on the connection:
+    ///
+    /// - Normally it is twice the reply memory. It is higher than for reads, because a read can
+    ///   wait for a later step, but a chosen transaction can't.
+    /// - On a gateway's shared connection, it is a quarter of the reply memory. A gateway has one
+    ///   such connection per thread, so their replies add up. A gateway can also read omitted
+    ///   results from the history.
     pub(super) fn max_txn_result_bytes(&self, client: ClientId) -> u64 {
         let reserved = self.reply_bytes.get(&self.memory_owner(client)).copied().unwrap_or(0);
         let is_shared = || self.callers.get(&client) == Some(&CallerId::Several);
@@ -381,7 +386,7 @@ impl Scheduler {
         }
     }
 
-    /// Releases the batch's reply memory, reports changed transaction costs to the leader, and
+    /// Releases the step's reply memory, reports changed transaction costs to the leader, and
     /// requests another step if jobs are waiting.
     fn end_round<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         self.is_dirty = false;

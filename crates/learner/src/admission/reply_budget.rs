@@ -19,15 +19,16 @@ use super::RETRY_MS;
 
 /// The reply budget is the process's response budget divided by this number.
 const BUDGET_DIVISOR: u64 = 4;
-/// A transaction's results count as small if they take at most the reply budget divided by this
-/// number.
+/// A transaction's results are *modest* if they take at most the reply budget divided by this
+/// number. Modest results are sent even if the budget is used up.
 const MODEST_DIVISOR: u64 = 32;
 /// The largest reply budget. Longer send queues would gain no throughput, and the transport would
 /// drop messages from them.
 const MAX_BUDGET_BYTES: u64 = 128 << 20;
-/// Refused gets are given increasing retry delays, so that their values are requested again at
-/// about this rate. Immediate retries would be costly, because each attempt may read its value from
-/// disk.
+/// The rate at which clients should request refused values again. A refused get's retry delay is
+/// the total size of the values refused since the last flush, divided by this rate. For example,
+/// the delay is 20 ms after 10 MiB. Immediate retries would be costly, because each attempt may
+/// read its value from disk.
 const RETRY_BYTES_PER_MS: u64 = 512 << 10;
 /// The longest delay before a retry, in milliseconds.
 const MAX_RETRY_MS: u64 = 250;

@@ -19,10 +19,10 @@ const METADATA: [(&str, &str); 3] = [
 
 /// Renames the metadata headers of a JSON request to their gRPC names.
 pub(crate) fn rename(headers: &mut HeaderMap) {
-    // If a request has both `Token` and `Authorization`, the gateway would use `Token`, but etcd
-    // ignores that header in JSON. So remove it, unless its value looks like a Synod token.
-    // Programs written for Synod may send their token in `Token`, and use `Authorization` for a
-    // proxy.
+    // In JSON, etcd ignores the `Token` header, but the gateway prefers it to `Authorization`. To
+    // behave like etcd, remove `Token` from a request that has both headers. Keep `Token` if its
+    // value looks like a Synod token: a program written for Synod may send its token there, and use
+    // `Authorization` for a proxy.
     let has_other =
         headers.contains_key(AUTHORIZATION) || headers.contains_key("grpc-metadata-authorization");
     if has_other && !headers.get("token").is_some_and(looks_like_token) {

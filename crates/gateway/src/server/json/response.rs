@@ -143,7 +143,8 @@ impl Object {
     }
 }
 
-/// The field number and the encoded length of a message's first entry.
+/// The field number and the encoded length of a message's first *entry*. An entry is one key-value
+/// pair in protobuf's encoding. A repeated field may have many entries.
 fn first_entry(message: &[u8]) -> Option<(u32, usize)> {
     let mut rest = message;
     let (number, wire_type) = decode_key(&mut rest).ok()?;
