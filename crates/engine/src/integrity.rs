@@ -1,7 +1,7 @@
 //! The interface between a storage engine and a *scrub*, which is a background check for corrupt
-//! files (invariant I12 of the specification). The engine lists the files of its last checkpoint,
-//! and records those that the scrub finds corrupt. The checkpoint writer updates both lists from
-//! its own thread.
+//! files (invariant I12 of the specification). The engine keeps two lists: the files of its last
+//! checkpoint, and the files that the scrub has found corrupt. The checkpoint writer updates both
+//! lists from its own thread.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read};

@@ -10,20 +10,20 @@
 //! atomic, synced write also stores the sessions, applied slot, state hash and revision. The tree
 //! therefore always holds the complete state at one slot (invariant I10 of the specification).
 //!
-//! The engine doesn't use fjall's database layer, because its journal is unsafe here. If that
-//! journal is corrupt, fjall replays its intact beginning over newer data, which yields a wrong
-//! state. Instead, each checkpoint is added to the tree as new table files. It takes effect when a
-//! new manifest lists those files, so a crash leaves either the old checkpoint or the new one.
-//! `lsm-tree` doesn't verify all of its checksums, so `manifest.rs` does that before the tree is
-//! opened.
+//! The engine doesn't use fjall's database layer, because that layer's journal is unsafe here. If
+//! the journal is corrupt, fjall replays its intact beginning over newer data, which yields a wrong
+//! state. Instead, each checkpoint is added to the tree as new table files. The checkpoint takes
+//! effect when a new *manifest* (the file that lists the tables) includes them, so a crash leaves
+//! either the old checkpoint or the new one. `lsm-tree` doesn't verify all of its checksums, so
+//! `manifest.rs` does that before the tree is opened.
 //!
 //! There is one exception to writing only in checkpoints. A peer's snapshot may be larger than
 //! memory, so its keys are *spilled* into a new tree as they arrive. That tree holds no valid state
 //! until its first checkpoint is written, and [`open`] clears it after a crash.
 //!
-//! Each block of the tree has a checksum, and so has each record, so a corrupt value is never
-//! served. If a read finds corruption, the process leaves a marker file and stops. The marker makes
-//! the next start refuse the tree (rule S3).
+//! Each block of the tree has a checksum, and so has each *record* (a key's value and revisions),
+//! so a corrupt value is never served. If a read finds corruption, the process leaves a marker file
+//! and stops. The marker makes the next start refuse the tree (rule S3).
 //!
 //! The submodules use these terms:
 //!

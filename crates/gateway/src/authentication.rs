@@ -45,7 +45,8 @@ pub(crate) enum TokenPolicy {
 pub(crate) struct TokenConfig {
     pub(crate) policy: TokenPolicy,
     /// The signing key derived from the key file in `--auth-token jwt`. Tokens signed with this key
-    /// survive a restart of all members.
+    /// survive a restart of all members at once. Other signing keys exist only in memory, and are
+    /// lost then.
     pub(crate) lasting_key: Option<SigningKey>,
 }
 
@@ -81,9 +82,9 @@ impl Logins {
         &self.denials
     }
 
-    /// Whether a token has passed its fixed expiry time. If the token contains an expiry time, that
-    /// time applies. Otherwise the token expires `ttl_s` seconds after the login, except under the
-    /// `Sliding` policy, which has no fixed expiry time.
+    /// Whether a token has passed its fixed expiry time. That time is `lifetime.end` if the token
+    /// has one, and otherwise `ttl_s` seconds after the login. Under the `Sliding` policy, a token
+    /// without `lifetime.end` has no fixed expiry time.
     fn is_past_fixed_end(&self, lifetime: Lifetime, ttl_s: u64) -> bool {
         match lifetime.end {
             Some(end) => unix_seconds() >= end,

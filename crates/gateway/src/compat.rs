@@ -12,19 +12,19 @@ use crate::server::{ListenConfig, Server};
 pub use crate::server::{ListenConfig as Port, Server as Door, ready_message as ready};
 use crate::settings::Settings;
 
-/// The released name of [`etcd_client`](crate::etcd_client).
+/// An older name for [`etcd_client`](crate::etcd_client).
 pub mod etcd {
     pub use crate::etcd_client::{ConnectOptions as Access, EtcdClient as Etcd, WatchStream as Changes};
 }
 
 impl Server {
-    /// The released name of [`Server::bind`].
+    /// An older name for [`Server::bind`].
     #[inline]
     pub async fn open(cluster: &Cluster, address: &str) -> io::Result<Server> {
         Server::bind(cluster, address).await
     }
 
-    /// The released name of [`Server::bind_with`].
+    /// An older name for [`Server::bind_with`].
     #[inline]
     pub async fn open_with(
         cluster: &Cluster,
@@ -34,7 +34,7 @@ impl Server {
         Server::bind_with(cluster, ports, settings).await
     }
 
-    /// The released name of [`Server::serve`].
+    /// An older name for [`Server::serve`].
     #[inline]
     pub async fn take(&self) -> Infallible {
         self.serve().await
@@ -42,7 +42,7 @@ impl Server {
 }
 
 impl EtcdClient {
-    /// The released name of [`EtcdClient::unary`].
+    /// An older name for [`EtcdClient::unary`].
     #[inline]
     pub async fn ask<Q, A>(&self, path: &'static str, message: Q) -> anyhow::Result<A>
     where
@@ -54,7 +54,7 @@ impl EtcdClient {
 }
 
 impl WatchStream {
-    /// The released name of [`WatchStream::request_progress`].
+    /// An older name for [`WatchStream::request_progress`].
     #[inline]
     pub fn ask_progress(&self) {
         self.request_progress();

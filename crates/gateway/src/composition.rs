@@ -46,9 +46,9 @@ pub fn serve(plan: ServerPlan, stop: Stop) -> BoxFuture<'static, Result<()>> {
     synod_member::driver::run_from_file(with_ports(plan), stop)
 }
 
-/// Like [`serve`], but `finder` determines which roles belong to this host, and `plan` turns those
-/// roles into a `ServerPlan`. If a later DNS lookup finds another role, the server calls `plan`
-/// again and restarts.
+/// Like [`serve`], but `finder` determines this host's roles, by resolving the host names in the
+/// cluster file. `plan` turns those roles into a `ServerPlan`. Failed DNS lookups are repeated. If
+/// that finds another role, the server calls `plan` again and restarts.
 ///
 /// # Errors
 /// As for `serve`. Also fails if this host has no role, or if `plan` fails.

@@ -218,9 +218,9 @@ impl CallContext {
         }
     }
 
-    /// Adds an explanation to an `Unavailable` status if the outage is this gateway's own choice.
     /// The gateway refuses to use the cluster at its configured addresses if that isn't the
-    /// intended cluster (rule S13).
+    /// intended cluster (rule S13). Clients then get `Unavailable`, as in an outage. This function
+    /// adds the reason for the refusal to such a status.
     pub(crate) fn with_refusal(&self, status: Status) -> Status {
         if status.code() == Code::Unavailable
             && let Some(why) = self.client.firm_refusal()

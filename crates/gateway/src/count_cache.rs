@@ -2,8 +2,8 @@
 //!
 //! In etcd, the response to a range with a limit includes the number of keys in the whole range.
 //! Kubernetes requests one page after another at the same revision, so each response counts all the
-//! remaining keys. Counting needs a scan in the disk engine, and in the history of an older
-//! revision. Without this cache, such a list would take quadratic time.
+//! remaining keys. A count needs a scan if the learner uses the disk engine, or if the revision
+//! isn't the current one. Without this cache, such a list would take quadratic time.
 //!
 //! The keys at a revision never change (rule D14: a list shows one moment). So a new count follows
 //! from an earlier count, by subtracting the keys in between. For example, if 9,500 keys follow the
@@ -47,8 +47,8 @@ impl Count {
 
 impl CountCache {
     /// Counts `keys`, which are the unread rest of a range. `client` must have just read the
-    /// beginning of that range at `revision`. A cached count relies on that read to have checked
-    /// the user's permissions, and that the revision isn't compacted.
+    /// beginning of that range at `revision`. That read proves that the user may read the range,
+    /// and that the revision isn't compacted. A count from the cache checks neither for `keys`.
     pub(crate) async fn count_rest(
         &self,
         client: &Client,

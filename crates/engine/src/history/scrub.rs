@@ -29,8 +29,8 @@ pub(super) fn target_name(number: u64) -> String {
     format!("{HISTORY_DIR}/{}", segment_name(number))
 }
 
-/// Checks the pages up to `end`. After them, the file may contain stale bytes or an unfinished
-/// write.
+/// Checks the pages up to `end`. The rest of the file isn't checked. It may hold an unfinished
+/// write, or the remains of an older segment whose file was reused.
 fn verify(stream: &mut dyn Read, file: &impl DiskFile, end: EntryOffset) -> Result<()> {
     let mut source =
         StreamedFrame { stream: RefCell::new(stream), file, offset: 0, bytes: RefCell::default() };

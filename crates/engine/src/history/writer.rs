@@ -18,20 +18,22 @@ use super::{
     FileSet, HistoryFiles, INDEX_INTERVAL_BYTES, Segment, WRITE_BYTES, if_exists, lock, segment_name,
 };
 
-/// A segment is closed once its pages reach this size in bytes. A small history has smaller
-/// segments.
+/// A segment is closed once its pages total this many bytes, or an eighth of the history's size if
+/// that is less.
 const FILE_BYTES: Cap<u64> = Cap::size(64 << 20, 4_000..=40_000);
 /// The approximate maximum size of one write. Long writes are cheaper, because the kernel can cache
 /// them in fewer and larger pieces.
 const RUN_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=3_000);
-/// If the whole history spans less than this many microseconds, it isn't synced, unless an archive
-/// needs it. The load is then very high, so syncs would be costly, and they would protect only
-/// seconds of history from a power loss.
+/// The history isn't synced if all of it covers less than this many microseconds, unless an archive
+/// needs it. Only a very high write load fills the history that quickly. Syncs would be costly
+/// under that load, and would protect only seconds of history from a power loss.
 const SHORT_LIVED_US: u64 = 60_000_000;
 /// The file of a dropped segment may be *recycled*, which means that the next segment overwrites
-/// it. A file older than this many seconds is removed instead, so that its data never reaches the
-/// disk. By default, Linux writes a file back 30 s after its first change. If it did that for the
-/// whole history, the votes of an acceptor on the same disk would be delayed.
+/// it. A file older than this many seconds is removed instead.
+///
+/// The reason is that Linux by default writes a file's cached data to the disk 30 s after the first
+/// change. A file that is removed earlier causes no such writes. Writing the whole history to the
+/// disk would delay the votes of an acceptor on the same disk.
 const MAX_REUSE_AGE_S: u64 = 15;
 /// The maximum number of expired segments that one write removes. It is limited because the queued
 /// pages aren't written during the removals.
@@ -76,9 +78,9 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         };
 
         if dropped.len() >= MAX_REMOVALS - 1 {
-            // `trim` may have stopped at `MAX_REMOVALS`, so schedule another write for the
-            // remaining expired segments. Compare with one less, because a segment that is kept for
-            // recycling isn't in `dropped`.
+            // `trim` may have stopped after `MAX_REMOVALS` segments, so schedule another write for
+            // the remaining expired ones. The `- 1` is needed because `trim` may have kept one of
+            // those segments for recycling, and that one isn't in `dropped`.
             (self.wake_writer)();
         }
         for number in dropped {
@@ -233,8 +235,8 @@ impl FileSet {
     fn trim(&mut self, Budget { bytes: max_bytes, min_age_s, capacity }: Budget, now_s: u64) -> u64 {
         let (mut bytes, mut disk_bytes) = (self.pending_bytes, self.pending_bytes);
         for file in &mut self.files {
-            // Replace a time in the future by the current time. It is either `u64::MAX`, which
-            // stands for unknown after a restart, or the clock was set back.
+            // Replace a time in the future by the current time. Such a time occurs if the clock was
+            // set back, or after a restart, when `u64::MAX` stands for an unknown time.
             file.written_s = file.written_s.min(now_s);
             (bytes, disk_bytes) = (bytes + file.page_bytes, disk_bytes + file.bytes);
         }
@@ -262,11 +264,13 @@ impl FileSet {
 
             let mut is_early = is_needed_by_archive || is_needed_by_list;
             if min_age_s > 0 {
-                // A segment that a client has compacted doesn't count as young. The changes at the
-                // compaction revision itself aren't compacted, because a watch may start there.
+                // A segment isn't kept for its age if a client has compacted all of its changes.
+                // `next.revision` is the segment's last revision. If that equals the compaction
+                // revision, the segment is still needed, because a watch may start there.
                 let is_young = now_s - written_s < min_age_s && next.revision >= self.compacted;
-                // Keep at least `max_bytes`. Retaining by age makes the segments large, so dropping
-                // one could leave less than that.
+                // Keep at least `max_bytes`. Segments grow with the history, and retention by age
+                // can make the history much larger than `max_bytes`. Dropping one such segment
+                // could leave too little.
                 let is_needed = bytes - oldest_bytes < max_bytes;
                 if fits && (is_young || is_needed || removals >= MAX_REMOVALS) {
                     break;
@@ -289,7 +293,8 @@ impl FileSet {
             match self.files.pop_front() {
                 Some(oldest) => {
                     // Recycle the file only if the history turns over quickly, and the file is
-                    // neither old nor oversized. Recycling never shrinks a file.
+                    // neither old nor oversized. An oversized file would keep wasting space,
+                    // because overwriting doesn't shrink it.
                     let is_useful = self.is_short_lived()
                         && oldest.bytes <= max_bytes / 6
                         && now_s < oldest.created_s + MAX_REUSE_AGE_S;

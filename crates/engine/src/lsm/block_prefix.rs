@@ -65,8 +65,9 @@ fn whole_block(table: &Table, handle: BlockHandle) -> Option<Block> {
     cached(table, handle, |file| Block::from_file(file, handle, CompressionType::None).ok())
 }
 
-/// Looks up a block in the tree's cache, and reads it on a miss. The cache key has a fake tree id,
-/// so that `lsm-tree` never finds a cached prefix and mistakes it for a whole block.
+/// Looks up a block in the tree's cache, and reads it on a miss. The cache's keys include the id of
+/// the tree. This function uses a fake id, so that `lsm-tree` never finds a cached prefix and
+/// mistakes it for a whole block.
 fn cached(table: &Table, handle: BlockHandle, read: impl FnOnce(&File) -> Option<Block>) -> Option<Block> {
     let id = GlobalTableId::from((u64::MAX, table.id()));
     table.cache.get_block(id, handle.offset()).or_else(|| {

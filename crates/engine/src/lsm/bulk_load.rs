@@ -6,8 +6,8 @@
 //! becomes new tables (SSTables), which the tree merges, as in an external merge sort.
 //!
 //! Client requests may be waiting for the load, so it does as little as possible. It looks up no
-//! keys, doesn't build the key index, and skips most merges. The store's background threads do that
-//! work later.
+//! keys, doesn't build the key index (a copy of the keys without their values), and skips most
+//! merges. The store's background threads do that work later.
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -71,8 +71,8 @@ impl BulkLoad {
         self.tree.clear()?;
         self.tree.remove_obsolete_tables();
 
-        // Reopen the tree to reset its compression, because the state that is loaded next may have
-        // an older cluster version that doesn't allow compression.
+        // The discarded state may have turned compression on. Reopen the tree to turn it off,
+        // because the next state may have an older cluster version that doesn't allow compression.
         *self = BulkLoad::new(&self.folder, self.limits, self.options)?;
         Ok(())
     }
@@ -81,8 +81,9 @@ impl BulkLoad {
     pub(super) fn push(&mut self, part: SplitPart<'_>) -> Result<(), EngineError> {
         match part {
             SplitPart::Version(version) => {
-                // It is safe to compress right away. The store is used only once the `owner` file
-                // names it, and releases that can't read compressed tables will refuse that file.
+                // Older releases can't read compressed tables, but it is safe to compress right
+                // away. The store is used only once the file `owner` names it. That file also
+                // states the store's format, which makes those releases refuse the store.
                 if StoreFormat::of(Some(version)) == StoreFormat::Compressed {
                     self.tree.allow_compression();
                     self.tree.request_compression();
@@ -103,7 +104,8 @@ impl BulkLoad {
     fn add(&mut self, (key, value): Write) -> Result<(), EngineError> {
         // A key that is out of order begins the next run. Short runs may share a batch. But if a
         // run spans several batches, end its last batch here. Keys of the next run would make that
-        // batch's tables overlap the run's earlier tables.
+        // batch's tables overlap the run's earlier tables, and tables that overlap must be
+        // rewritten when they are merged.
         let is_next_run = self.batch.last().is_some_and(|(last, _)| *last >= key);
         let is_full = self.batch_bytes >= self.options.spill_bytes.min(MAX_BATCH_BYTES);
         if is_full || (is_next_run && self.continues_run) {
@@ -133,9 +135,10 @@ impl BulkLoad {
         self.tree.write(self.batch.drain(..))?;
         self.batch_bytes = 0;
 
-        // Merging the first run is free, because its tables just move to the last level. Merging
-        // later runs rewrites tables, and needs disk space that wasn't reserved for the load. So
-        // merge those only if there is a backlog and plenty of free space.
+        // The tables of the first run don't overlap, so a merge just moves them to the last level,
+        // which costs nothing. Merging later runs rewrites tables, and needs disk space that wasn't
+        // reserved for the load. So merge those only if many unmerged tables have piled up and
+        // there is plenty of free space.
         if self.ended_runs == 0
             || (self.tree.has_backlog() && free_bytes(&self.folder) > 2 * self.tree.bytes())
         {

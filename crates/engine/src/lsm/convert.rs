@@ -14,8 +14,9 @@
 //! | 6. Load the store, and remove the checkpoints. | the store | opens it, once all checkpoints are removed |
 //!
 //! Steps 1 to 5 never build the state in memory, so they can run next to a learner that already
-//! holds it there. Instead, a [`SnapshotSplitter`] streams the files into the store key by key.
-//! That is possible because checkpoint files contain no range deletes.
+//! holds it there. Instead, a [`SnapshotSplitter`] streams the files into the store key by key. No
+//! existing keys have to be looked up, because checkpoint files list each deleted key instead of
+//! deleted ranges.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -203,7 +204,8 @@ pub(super) fn remove_checkpoints(
     let mut remove = || -> io::Result<()> {
         // Make the store's new name durable before removing any checkpoint.
         locked.sync_directory()?;
-        // Remove the newest first, so that the remaining files always form a complete state.
+        // An incremental checkpoint depends on the older files. Remove the newest first, so that
+        // the remaining files always form a complete state.
         for number in checkpoint_numbers(&locked.names()?).into_iter().rev() {
             locked.remove(&checkpoint_name(number))?;
         }
@@ -245,7 +247,8 @@ pub fn copy<D: Disk>(
 
 /// A verified store.
 struct Built {
-    /// The report's `sessions` field doesn't hold the real count.
+    /// The report's `sessions` field is invalid. To count the sessions, open the store, as `copy`
+    /// does.
     report: VerifyReport,
     format: StoreFormat,
 }

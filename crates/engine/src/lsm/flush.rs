@@ -23,7 +23,8 @@ use super::snapshot::DiskSnapshot;
 use super::tables::Tables;
 use super::tree::Tree;
 
-/// A batch adapts the block size to its keys only if they total at least this many bytes.
+/// The tree's block size is adapted to the average key length of a batch, but only if the batch's
+/// keys total at least this many bytes.
 const MIN_FITTED_KEY_BYTES: usize = 1 << 20;
 
 /// Makes the checkpoints of one storage durable.
@@ -59,9 +60,10 @@ impl Flusher {
         }
         self.marking_corruption(self.complete_index())?;
 
-        // Encode the metadata once just to count and hash its chunks. The header needs the count,
-        // the key index's seal needs the hash, and both sort before the chunks. Encoding twice
-        // avoids holding all chunks in memory.
+        // Encode the metadata once just to count and hash its chunks. The header needs the count.
+        // The hash is the *seal*, which records that the key index is valid for this checkpoint. A
+        // batch is written in key order, so the header and the seal must be written before the
+        // chunks. Encoding twice avoids holding all chunks in memory.
         let mut digest = Digest::default();
         metadata::encode(snapshot).for_each(|chunk| digest.add(&chunk));
         let header = CheckpointHeader { keys: snapshot.key_count(), chunks: digest.chunks() };
@@ -85,8 +87,9 @@ impl Flusher {
     }
 
     /// If the overlay is large relative to the tree, chooses the block size and the compression to
-    /// suit it. Waiting for a later merge to do that is risky in a new tree: it might run out of
-    /// memory or disk space first.
+    /// suit the overlay. Otherwise that choice is left to a later merge, which may be too late for
+    /// a new tree. Until then, the indexes of blocks that are too small could fill the memory, and
+    /// uncompressed tables could fill the disk.
     fn fit_format(&self, overlay: &Overlay) {
         let tree = &self.tree;
         if overlay.bytes() < tree.bytes() / 8 {
@@ -138,8 +141,9 @@ impl Flusher {
     }
 
     /// Writes an overlay to a tree that has no checkpoint yet, to free memory while a large state
-    /// is being loaded. The key index is omitted. Keys that arrive in order then yield tables that
-    /// don't overlap, and need no merge.
+    /// is being loaded. If the keys arrive in order, the tables of successive calls don't overlap,
+    /// and need no merge. The key index is omitted, because its entries sort before all records,
+    /// and would make those tables overlap.
     pub(super) fn spill(&self, overlay: &Overlay) -> Result<(), EngineError> {
         self.fit_format(overlay);
         self.tree.set_indexed(false);
@@ -156,8 +160,9 @@ impl Flusher {
 }
 
 /// The tree writes for an overlay, sorted by key. `prefix` selects whether they are for the records
-/// or for the key index. If the overlay has cleared a range, each key in that range gets a
-/// tombstone. Those are generated lazily, so they take no memory.
+/// or for the key index. An overlay may also have deleted (*cleared*) whole key ranges. Each of the
+/// tree's keys in such a range gets a tombstone. The tombstones are generated lazily, so they take
+/// no memory.
 fn writes(
     overlay: &Overlay,
     prefix: &'static [u8],

@@ -5,10 +5,10 @@
 //! A gap is a range of keys, not a place in a file, so it stays valid across checkpoints and
 //! compactions. Gaps are kept only in memory, so the first scan after a restart finds them again.
 //!
-//! A scan reads a snapshot, so a key may already have been put into the gap that it reports. Each
-//! report is therefore checked against the *live overlay*, which holds the writes since the last
-//! checkpoint began, and any such keys are cut out of the gap. If the snapshot is older than that
-//! overlay, the check could miss keys, so the report is ignored.
+//! A scan reads a snapshot. By the time that it reports a gap, a newer write may have put a key
+//! into that gap. Each report is therefore checked against the *live overlay*, which holds the
+//! writes since the last checkpoint began, and any such keys are cut out of the gap. If the
+//! snapshot is older than that overlay, the check could miss keys, so the report is ignored.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -54,8 +54,8 @@ impl Gaps {
     }
 
     /// Records a delete, and sometimes returns a key from which the caller should run a short scan.
-    /// That scan finds gaps early, so that even the first list is fast after many adjacent keys
-    /// were deleted one by one.
+    /// That scan finds gaps early. So after many adjacent keys were deleted one by one, even a
+    /// client's first range read is fast.
     pub(super) fn on_delete(&mut self, key: &[u8]) -> Option<Vec<u8>> {
         self.deletes += 1;
         if self.deletes.is_multiple_of(DELETES_PER_PROBE) {
@@ -82,9 +82,9 @@ impl Gaps {
             let before = self.known.clone();
             self.known.add(gap.borrowed());
 
-            // Cut out the keys that were put since the scan's snapshot, by walking through the
-            // overlay. A reported gap usually extends a known one. Known gaps contain no keys, so
-            // jump over them.
+            // Walk through the overlay, and cut the keys that exist there out of the gap. A
+            // reported gap usually extends a gap that was already known. The walk jumps over known
+            // gaps, because the overlay has only tombstones there.
             let mut entries = live.from(Bound::Included(&gap.first));
             while let Some((key, record)) = entries.next().filter(|(key, _)| gap.contains(key)) {
                 if record.is_some() {

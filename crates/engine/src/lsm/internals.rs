@@ -9,7 +9,7 @@
 //! | `Table::is_deleted` | Large files are removed on another thread. |
 //! | `Table::regions`, `Block`, `IndexBlock`, `DataBlock`, `ParsedItem` | No other API gives the key at a file offset, or a table's size before compression. |
 //! | `Table::cache`, `FilterBlock`, `Header`, the format of data blocks | A small record is read [without the rest of its block](super::block_prefix). |
-//! | `next_table_id` | A new table is synced in parts, and removed if the disk is full. |
+//! | `next_table_id` | It identifies the files of unfinished tables. The engine syncs such a file in parts, and removes it if the disk is full. |
 //! | `get_version_history_lock`, `maintenance` | The tree's old versions must be released, or they would keep obsolete tables on disk. |
 //! | `PullDown` | This strategy compacts level 0 into level 0. The engine can't implement its own strategy, because `lsm-tree` doesn't allow that. |
 //! | `Tree.0`, its `config` | Compression and block size change while snapshots keep the tree open. |

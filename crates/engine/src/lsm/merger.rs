@@ -21,7 +21,8 @@ pub(super) struct Merger {
     /// Whether a checkpoint or a request has arrived since the running round began, so that another
     /// round is needed.
     needs_another_round: bool,
-    /// A periodic review of the postponed merges that was requested, and hasn't begun.
+    /// Set if a *review* was requested and hasn't begun. A review is a periodic round that catches
+    /// up on the merges that were postponed during heavy writes.
     review: Option<Occasion>,
     /// The reply channels of the defragmentation requests that haven't begun.
     waiting: Vec<Sender<bool>>,
@@ -96,9 +97,10 @@ impl Merger {
         };
         self.needs_another_round = false;
 
-        // This is the round for the caller's thread, where it blocks checkpoints. So it must be
-        // short: it doesn't pause, and `free_bytes: 0` keeps merges from being postponed and piling
-        // up.
+        // Prepare the round for the caller's thread, which is used if there is no background
+        // thread. There the round blocks checkpoints, so it must be short. It therefore doesn't
+        // sleep between its writes. It also reports no free space, because free space lets the
+        // policy postpone merges and then run a large one.
         let round = Round { tree: tree.clone(), occasion, free_bytes: 0, waiting };
         if self.has_thread {
             tree.allow_pauses(occasion != Occasion::Defragment);
@@ -137,7 +139,8 @@ impl Merger {
         self.running.iter().for_each(|running| running.tree.allow_pauses(false));
     }
 
-    /// Waits until the running round has ended, or is rewriting the whole tree.
+    /// Waits until the running round has ended. Returns early if the round is rewriting the whole
+    /// tree, because that takes too long to wait for.
     pub(super) fn finish_unless_rewriting(&mut self) -> Result<(), EngineError> {
         self.hurry();
         while self.running.as_ref().is_some_and(|running| !running.tree.is_rewriting()) {

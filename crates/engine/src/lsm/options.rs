@@ -27,9 +27,8 @@ impl Options {
     /// that the writes of the largest slot fit into it.
     ///
     /// The engine derives all other sizes from these two, such as those of its tables and buffers.
-    /// In total, it takes up to four times `cache_bytes`, or 64 MiB if that is more. A cache of a
-    /// sixteenth of the process's memory therefore keeps the engine within a quarter of it, except
-    /// in a very small process.
+    /// In total, it takes up to four times `cache_bytes`, or 64 MiB if that is more. For example,
+    /// with a cache of 256 MiB, the engine takes up to 1 GiB.
     pub fn with_cache(cache_bytes: u64) -> Options {
         let most_overlay_bytes = cache_bytes.max(16 << 20);
         Options { cache_bytes, spill_bytes: most_overlay_bytes / 3, most_overlay_bytes }

@@ -96,9 +96,9 @@ pub(super) fn failed<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error
 /// Reads `owner`, if it exists. A conversion from the memory engine writes `owner` before its store
 /// is in place. Until then, this function returns `None`.
 pub fn find_owner(directory: &Path) -> Result<Option<OwnerFile>, ClassifiedError> {
-    // Use a directory listing to determine whether `owner` exists. Opening the file would also fail
-    // with "not found" while its volume is unmounted. That mistake would lose data, because the
-    // caller removes all stores if there is no `owner`.
+    // The caller removes all stores if there is no `owner`, so a mistake here would lose data. Only
+    // a successful directory listing proves that the file doesn't exist. A "not found" error from
+    // opening the file doesn't, because it also occurs while the volume is unmounted.
     let names = data_dir::names(directory).map_err(failed("list", directory))?;
     if names.iter().all(|name| name != OWNER) || Format::of(&names) == Some(Format::Checkpoints) {
         return Ok(None);

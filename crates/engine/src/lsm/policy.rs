@@ -2,11 +2,12 @@
 //! merged next, and does no I/O. Each checkpoint is written as one *batch*, which adds tables to
 //! level 0.
 //!
-//! The tree is leveled, as in LevelDB. However, a batch's table overlaps the whole level below, so
-//! merging even a small table into that level is expensive. Small tables are therefore first merged
-//! with each other, within level 0. Once those merges have cost as much in total as a merge into
-//! the next level would, that merge is done. This is the break-even rule for the ski rental problem
-//! (Karlin et al., 1988): rent until the rent paid equals the purchase price.
+//! The tree is leveled, as in LevelDB. However, a batch usually has keys from all over the key
+//! space, so its table overlaps the whole level below. Merging even a small table into that level
+//! is thus expensive. Small tables are therefore first merged with each other, within level 0. Once
+//! those merges have cost as much in total as a merge into the next level would, that merge is
+//! done. This is the break-even rule for the ski rental problem (Karlin et al., 1988): rent until
+//! the rent paid equals the purchase price.
 //!
 //! Leveled merges reclaim dead (overwritten or deleted) records only as long as writes continue. So
 //! the whole tree is also *rewritten* once enough of it is waste, as in RocksDB's universal
@@ -26,8 +27,8 @@ const MIN_COMPRESSIBLE_BYTES: u64 = 64 << 10;
 pub(super) enum Occasion {
     /// A batch was written, and more may follow immediately.
     Batch,
-    /// A periodic check for postponed merges. `added_bytes` is the size of the batches since the
-    /// previous review.
+    /// A periodic check, which catches up on the merges that were postponed during heavy writes.
+    /// `added_bytes` is the size of the batches since the previous such check.
     Review { added_bytes: u64 },
     /// An operator has requested a defragmentation.
     Defragment,
@@ -43,14 +44,14 @@ pub(super) struct Levels {
     /// The size of level 0 before compression, which determines how long its merge takes.
     pub(super) l0_uncompressed_bytes: u64,
     /// The size of the recently added tables. This is level 0 without its oldest run (sorted
-    /// sequence of tables), which may be the output of earlier merges. If there is only one run, it
-    /// is counted.
+    /// sequence of tables), because that run may be the output of earlier merges. If level 0 has
+    /// only one run, this is the size of that run.
     pub(super) fresh_bytes: u64,
     /// The size of the first level below level 0 that has tables.
     pub(super) next_bytes: u64,
     /// The total size of all levels below level 0.
     pub(super) below_bytes: u64,
-    /// The free disk space. Postponed merges let level 0 grow into a part of it.
+    /// The free disk space. While merges are postponed, level 0 may grow to an eighth of this size.
     pub(super) spare_bytes: u64,
     /// Whether a scan would need too much memory. A scan holds one block of each run, so merging
     /// runs reduces that memory.
@@ -129,7 +130,8 @@ pub(super) struct Space {
     pub(super) total_bytes: u64,
     /// The size of the records that were overwritten or deleted.
     pub(super) dead_bytes: u64,
-    /// The waste that tombstones count as, because they take space and slow down scans.
+    /// An estimate of the cost of the tombstones, in bytes of waste. Tombstones take space and slow
+    /// down scans.
     pub(super) tombstone_bytes: u64,
     /// The bytes that compression would save. Zero if compression isn't allowed.
     pub(super) compressible_bytes: u64,
@@ -150,8 +152,9 @@ impl Space {
             garbage_bytes + if self.is_worth_compressing() { self.compressible_bytes } else { 0 };
         let negligible_bytes = self.table_bytes / 256;
         match occasion {
-            // Rewrite unless there is almost no waste. Operators' scripts request a defragmentation
-            // once for each member, and the repeated requests shouldn't cause further rewrites.
+            // Rewrite unless there is almost no waste. One request defragments all learners, but
+            // scripts written for etcd send a request to each member. The repeated requests
+            // shouldn't cause further rewrites.
             Occasion::Defragment => waste_bytes > self.total_bytes / 32,
             // Few writes are arriving, so rewrite once a quarter of the tree is waste. The rewrite
             // then writes three bytes for each byte that it frees.
@@ -161,7 +164,7 @@ impl Space {
                 waste_bytes > (self.total_bytes / 4).max(negligible_bytes)
             }
             // Heavy writes would soon undo the gain, so wait until three quarters of the tree are
-            // garbage.
+            // dead records and tombstones. Savings from compression don't count here.
             Occasion::Review { .. } | Occasion::Batch => {
                 garbage_bytes > (self.total_bytes / 4 * 3).max(negligible_bytes)
             }

@@ -18,8 +18,8 @@ use super::internals::{self, InternalValue, Table};
 use super::overlay::Overlay;
 use super::tables::Tables;
 
-/// The maximum number of samples. At least about half as many are drawn, so the standard error is
-/// about 3 %.
+/// The maximum number of samples. The actual number is usually between 200 and 400, which gives a
+/// standard error of about 3 %.
 const MAX_SAMPLES: usize = 400;
 /// The limit on the memory for sampled keys. A tree with long keys gets fewer samples.
 const MAX_KEYS_BYTES: usize = 2 << 20;

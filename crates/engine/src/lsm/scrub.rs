@@ -5,10 +5,10 @@
 //! list of tables), `current` (which names the manifest) and `owner` (which names the store).
 //!
 //! A corrupt table can't be rewritten, because its data exists only on disk. A peer's snapshot must
-//! replace the store. Until then, the ids of the corrupt tables are kept in a file, because a
-//! restart doesn't read whole tables and wouldn't notice them. The store would then count as an
-//! intact copy of the state, and acceptors could discard slots too early (rule S11 of the
-//! specification).
+//! replace the store. Until then, the ids of the corrupt tables are kept in a file. Without that
+//! file, a restart would forget the corruption, because it doesn't read whole tables. The store
+//! would count as an intact copy of the state, and acceptors could discard slots too early (rule
+//! S11 of the specification).
 
 use std::io::Read;
 use std::sync::{Arc, Mutex};
@@ -36,7 +36,7 @@ struct Store {
     tree: Tree,
     /// The name of the store's directory, with a trailing slash.
     prefix: String,
-    /// The manifest that the running scrub checks.
+    /// The number of the manifest that the running scrub checks.
     listed_manifest: Option<u64>,
     /// Set if the manifest or `current` is corrupt. It holds the number of the manifest at that
     /// time, and the name of the corrupt file.

@@ -25,8 +25,8 @@ use super::tree::Tree;
 /// A seek costs about as much as reading this many bytes. So a scan seeks past a *gap* (a range
 /// with only tombstones) only after it has stepped through that much of it.
 const SEEK_BYTES: u64 = 4 << 10;
-/// In a range with large blocks, a slice looks up this many records individually before it switches
-/// to an ordinary scan.
+/// In a range with large values, a slice looks up this many records individually before it switches
+/// to an ordinary scan. See `slice_by_lookups`.
 const MAX_LOOKUPS: usize = 128;
 
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>;
@@ -158,8 +158,9 @@ impl DiskSnapshot {
                 return None;
             }
 
-            // End the gap at its last tombstone, not at the next record. In a queue, new keys are
-            // put right after the deleted ones, and would otherwise keep splitting the gap.
+            // End the gap at its last tombstone, not at the next record. A client that uses keys as
+            // a queue puts new keys right after the deleted ones. Those puts would keep splitting a
+            // gap that reached up to the next record.
             if is_gap && let Some(last) = last_tombstone {
                 let from = last_record.as_ref().map_or(first, |entry| Bound::Excluded(entry.key()));
                 self.gaps.report(from, last.key());

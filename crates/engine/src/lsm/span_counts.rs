@@ -26,14 +26,15 @@ const MAX_GROWTH: u64 = 4;
 const MAX_BYTES: usize = 4 << 20;
 /// The memory that a span takes in addition to its bounds.
 const SPAN_BYTES: usize = 160;
-/// The cost of stepping over one key or span, expressed as bytes read.
+/// The cost of stepping over one key or span. It is expressed in bytes, because the work of a count
+/// is limited by a number of bytes.
 const STEP_BYTES: u64 = 128;
 /// The cost of beginning a scan, expressed as bytes read.
 const SEEK_BYTES: u64 = 16 << 10;
 
 /// The cache of spans. The storage and its snapshots each have a clone. The clones share one cache
-/// until the storage creates or deletes a key (copy on write). Until then, the spans that a count
-/// finds in a snapshot also benefit later snapshots.
+/// until the storage creates or deletes a key (copy on write). While the cache is shared, the spans
+/// that a count finds in one snapshot also benefit later snapshots.
 #[derive(Clone, Default)]
 pub(super) struct SpanCounts(Arc<Shared>);
 

@@ -50,7 +50,8 @@ pub struct DiskStorage {
     /// The writes that the checkpoint in progress is storing in the tree. `None` once that
     /// checkpoint is durable.
     frozen: Option<Overlay>,
-    /// Records that the next slots will need. Cleared whenever an overlay is dropped.
+    /// Records from the tree that the next slots will need. They are discarded whenever an overlay
+    /// is dropped, because that overlay may have held newer versions of them.
     prefetched: RefCell<Prefetched>,
     gaps: RefCell<Gaps>,
     counts: SpanCounts,
@@ -278,9 +279,10 @@ impl Storage for DiskStorage {
     }
 
     fn on_cluster_version(&mut self, version: ClusterVersion) {
-        // Older releases can't read compressed tables, so the `owner` file must make them refuse
-        // the tree. A new tree may be compressed at once, because its first checkpoint will write
-        // such an `owner`. For any other tree, the checkpoint writer decides.
+        // Older releases can't read compressed tables. They must refuse such a tree, which they do
+        // if the data directory's `owner` file states a format that they don't know. A new tree may
+        // be compressed at once, because its first checkpoint will write that format. For any other
+        // tree, the checkpoint writer allows compression after it has updated `owner`.
         let is_new = !self.has_checkpoint && self.frozen.is_none();
         if is_new && StoreFormat::of(Some(version)) == StoreFormat::Compressed {
             self.tree.allow_compression();

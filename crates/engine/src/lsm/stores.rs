@@ -261,8 +261,8 @@ impl LsmCheckpointWriter {
     /// Before a checkpoint of `tree`, waits for the running merge in two cases:
     ///
     /// - The merge is in an older store, which is about to be removed.
-    /// - Free space is low. If checkpoints kept overtaking the merges, the disk might later lack
-    ///   the space to catch up.
+    /// - Free space is low. If checkpoints kept interrupting the merges, unmerged tables would pile
+    ///   up, and the disk might later lack the space to merge them.
     ///
     /// The second case doesn't apply to a rewrite of the whole tree. That takes too long to wait
     /// for, and it aborts by itself if its space runs out.

@@ -3,9 +3,9 @@
 //!
 //! 1. `lsm-tree` blocks its readers while it syncs a manifest (the file that lists the tables).
 //! 2. Its scans skip deleted keys internally, so a single step may take arbitrarily long.
-//! 3. Its snapshots keep even the tables that are written after them on disk, until a later
-//!    compaction. With this type, a table's file is removed as soon as neither the tree nor a view
-//!    uses it.
+//! 3. Its snapshots keep obsolete tables on disk until a later compaction, even tables that are
+//!    newer than the snapshot. With this type, a table's file is removed as soon as neither the
+//!    tree nor a view uses it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -251,9 +251,10 @@ impl Tables {
         RunHeap::new(runs.collect())
     }
 
-    /// Finds a table whose keys have all been deleted, and returns its key range. All tables within
-    /// that range can be dropped without a compaction. A range is returned only if none of those
-    /// tables has a tombstone, because dropping a tombstone could bring back an older record.
+    /// Finds a table in whose key range all keys have been deleted, and returns that range. The
+    /// caller can then drop every table that lies within the range, without a compaction. A range
+    /// is skipped if a table within it has a tombstone, because dropping the tombstone could bring
+    /// back an older record.
     pub(super) fn dead_range(&self) -> lsm_tree::Result<Option<&KeyRange>> {
         let deleting = self.all().filter(|table| table.tombstone_count() > 0);
         let deleting: Vec<&KeyRange> = deleting.map(|table| &table.metadata.key_range).collect();

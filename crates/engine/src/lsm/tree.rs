@@ -54,8 +54,8 @@ const MAX_COMPACTIONS: usize = 4;
 /// level.
 const MAX_L0_RUNS: usize = 100;
 /// With up to this many level-0 runs, a batch interrupts a running merge immediately. With more
-/// runs, the batch waits, so that merges can catch up. For each extra run, the merge may first
-/// write another half table.
+/// runs, the batch waits, so that merges can catch up. Each extra run lets the merge write half of
+/// `table_bytes` between two batches. For example, with 20 runs it writes two tables.
 const SLOWDOWN_L0_RUNS: usize = 16;
 /// With this many level-0 runs, a batch waits until the running merge ends.
 const STOP_L0_RUNS: usize = 40;
@@ -64,17 +64,20 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// A tombstone counts as this many bytes of waste in addition to its key, because scans have to
 /// step over it.
 const TOMBSTONE_BYTES: u64 = 256;
-/// After a rewrite has filled the disk, this many opportunities for a rewrite are skipped. Checking
-/// the free space isn't enough, because it doesn't reflect a disk quota.
+/// After a rewrite has filled the disk, there is no further attempt until `reclaim` has been called
+/// this many times. Checking the free space isn't enough, because the reported free space ignores a
+/// disk quota.
 const REWRITE_BACKOFF: u32 = 100;
 /// The usual size of a data block. A table's index is split into partitions of this size too.
 const BLOCK_BYTES: usize = 4 << 10;
 const MAX_BLOCK_BYTES: usize = 1 << 20;
-/// The first level of a table's index stays in memory (is *pinned*), and has one key for each index
-/// partition. With long keys, that could take too much memory. So data blocks are enlarged, which
-/// shrinks the index, until at most one in this many keys is pinned.
+/// A table's index has one key for each data block, and is split into partitions. One key of each
+/// partition stays in memory (is *pinned*). If keys are long, few fit into a block or a partition,
+/// so the pinned keys could take too much memory. Data blocks are therefore enlarged until at most
+/// one in this many of the tree's keys is pinned.
 const KEYS_PER_PINNED_KEY: usize = 64;
-/// The lower bound on the memory limit of a scan. See `are_scans_too_large`.
+/// A scan may always use this much memory, even if the options set a lower limit. See
+/// `are_scans_too_large`.
 const MIN_SCAN_BYTES: u64 = 16 << 20;
 
 /// A handle on a tree, which is shared by its storage, its flusher and snapshots.
@@ -92,8 +95,8 @@ struct Shared {
     /// `lsm-tree` doesn't keep the checksum, so it is read back from `current`. If that read fails,
     /// this is `None`, and scrubs skip the manifest and `current`.
     current: Mutex<Option<(u64, u128)>>,
-    /// The target size of a merged table in bytes. It is about the size of one batch, so that a
-    /// single merge doesn't delay many batches.
+    /// The target size in bytes of the tables that a merge writes. It is about the size of one
+    /// batch. With larger tables, a single merge would take long enough to delay many batches.
     table_bytes: u64,
     /// Locked while the tree is written or compacted.
     write_lock: WriteLock,
@@ -113,9 +116,11 @@ struct Shared {
     may_compress: AtomicBool,
     /// Whether new tables should be compressed as soon as `may_compress` is set.
     wants_compression: AtomicBool,
-    /// Whether the running merge isn't urgent. Only such a merge pauses.
+    /// Whether the running merge is optional, which means that it isn't urgent. Only such a merge
+    /// sleeps between its writes. See `pace`.
     is_optional: AtomicBool,
-    /// Whether the running merge may pause, which is the case while nothing waits for it.
+    /// Whether an optional merge may sleep between its writes. This is false while other work waits
+    /// for the merge.
     may_pause: AtomicBool,
     #[cfg(test)]
     pauses: AtomicU64,
@@ -135,7 +140,7 @@ struct RunningRewrite {
 #[derive(Default)]
 struct Rewrites {
     sampler: Sampler,
-    /// The number of opportunities for a rewrite that are still to be skipped. See
+    /// The remaining calls of `reclaim` until a rewrite may be attempted again. See
     /// [`REWRITE_BACKOFF`].
     skips: u32,
     /// Whether the lack of free space has already been logged.
@@ -159,8 +164,9 @@ impl Tree {
         }
 
         let (next, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
-        // A daemon reserves up to a quarter of its file descriptors for itself. It may have several
-        // trees open, so each tree gets a sixteenth of all descriptors.
+        // Inbound connections may use all file descriptors except a reserve, which is at most a
+        // quarter of them. Several trees may be open at once, so each tree gets a sixteenth of all
+        // descriptors.
         let files = (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 16).clamp(4, MAX_OPEN_FILES);
         let hook = MergeHook::default();
         let config = Config::new(folder, next.clone(), visible.clone())
@@ -358,16 +364,16 @@ impl Tree {
         self.inner().l0_run_count() >= SLOWDOWN_L0_RUNS || self.are_scans_too_large()
     }
 
-    /// Whether a scan or merge would take too much memory. It holds one block of each run, and a
-    /// block is at least as large as its largest value. The limit is that of the overlay, which
-    /// holds the writes that aren't in the tree yet.
+    /// Whether a scan or merge would take too much memory. Each holds one block of every run, and a
+    /// block is at least as large as its largest value. A scan may use as much memory as the
+    /// overlay (the memtable).
     fn are_scans_too_large(&self) -> bool {
         self.tables().scan_bytes() > self.0.options.most_overlay_bytes.max(MIN_SCAN_BYTES)
     }
 
-    /// Removes the files of cleared and merged tables immediately. Normally a background thread
-    /// does that, which could interfere with reopening the tree. The caller must be the tree's only
-    /// user.
+    /// Immediately removes the files of the tables that `clear` or a merge has made obsolete.
+    /// Normally a background thread removes them, but it might still be doing so when the tree is
+    /// reopened. The caller must be the tree's only user.
     pub(super) fn remove_obsolete_tables(&self) {
         for table in self.unpublished(0) {
             // Most files have been removed already, and the next start removes any that remain.

@@ -74,8 +74,9 @@ impl BcryptCache {
             lock(&self.0).insert(user.into(), (argon2_hash.clone(), Secret(hash)));
         }
 
-        // Send the bcrypt hash only if `stored` is `None`. A cluster below version 5 can't store
-        // the bcrypt hash, and replies with the Argon2 hash instead of `None`.
+        // If `stored` is `None`, the cluster can store a bcrypt hash and has none yet, so send it.
+        // Otherwise `stored` is the Argon2 hash. That is the reply of a cluster below version 5,
+        // which can't store a bcrypt hash.
         let (None, Some(hash)) = (stored, self.get(user, &argon2_hash)) else { return Ok(()) };
         admin
             .administer(&AdminCommand::KeepEtcdPasswords(vec![EtcdPassword {

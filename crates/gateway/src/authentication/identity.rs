@@ -17,17 +17,19 @@
 //! yields an [`Actor::Login`].
 //!
 //! Tokens are checked against a *view* ([`AuthView`]), which is a cached copy of the cluster's
-//! users. A stale view is normally harmless, because the cluster checks for each operation that the
-//! login is still valid. That check isn't enough if the cluster was wiped or rolled back, so the
-//! view must then be read again. The gateway's cluster poller notices both events, because they
-//! break its connections to the learners. It then advances a counter, the *epoch*, which makes all
-//! views outdated.
+//! users. A stale view is normally harmless. Each operation carries the number of the change that
+//! set the user's password, and the cluster checks that this number is still current. But a cluster
+//! that was wiped or rolled back may reuse the number for another password, so the view must then
+//! be read again. The gateway's cluster poller notices both events, because they break its
+//! connections to the learners. It then advances a counter, the *epoch*, which makes all views
+//! outdated.
 //!
 //! Some clients are *restricted by their certificate*: they have a foreign certificate, or one that
-//! the cluster's CA issued for a user. They must not gain full access when authentication is
-//! disabled, but an [`Actor::Login`] would. Their token therefore yields an [`Actor::User`], whose
-//! permissions always apply. The cluster doesn't check the login of such an actor, so the gateway
-//! reads the token's user from the cluster every time that it checks the token.
+//! the cluster's CA issued for a user. They must stay restricted even while authentication is
+//! disabled, but an [`Actor::Login`] has full access then. Their token therefore yields an
+//! [`Actor::User`], whose permissions always apply. The cluster can't tell whether the token of
+//! such an actor is still valid, so the gateway reads the token's user from the cluster every time
+//! that it checks the token.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -249,9 +251,8 @@ impl Authenticator {
             }
             None => match poller.while_has_leader(self.read_view(REQUEST_TIMEOUT)).await {
                 Ok(fresh) => fresh,
-                // The read has failed, and this thread has no cached view, because each thread
-                // reads its own view on first use. Fall back to a stale read, which needs no
-                // quorum.
+                // The read has failed, and this thread has no cached view yet. (Each thread reads
+                // its own view on first use.) Fall back to a stale read, which needs no quorum.
                 Err(error) if lock(&self.view).is_none() => {
                     let view = Arc::new(self.read(self.admin_client.rights_with(Consistency::Stale)).await?);
                     return check(&view, &view.keys).map(|valid| (view, Some(valid))).ok_or(error);

@@ -8,11 +8,11 @@
 //!   and this is the number of the change that created the user or last set the password.
 //! - `ISSUED` is the time of the login.
 //!
-//! The signature is made with a [signing key](crate::membership::signing_keys), which no backup
-//! contains. Besides the claims, the signature covers three random values: the cluster ID, the
-//! user's salted password hash, and the *seal*, which is a secret that the cluster stores with its
-//! users. A token is therefore invalid in any other cluster and for any other password, even if
-//! `SINCE` happens to match.
+//! The signature is made with a [signing key](crate::membership::signing_keys). No backup contains
+//! that key, so a backup isn't enough to forge a signature. Besides the claims, the signature
+//! covers three random values: the cluster ID, the user's salted password hash, and the *seal*,
+//! which is a secret that the cluster stores with its users. A token is therefore invalid in any
+//! other cluster and for any other password, even if `SINCE` happens to match.
 //!
 //! The MAC covers all the text before it, and uses the seal as its key. Gateways of older releases
 //! have no signing keys. They check only the MAC, and issue tokens without a signature.

@@ -66,8 +66,9 @@ impl ConnectOptions {
         let connect = |authority: String| async move { Socket::connect(&authority).await?.into_stream() };
 
         // The h2 crate closes a connection that has too many unread small frames, such as a watch's
-        // responses. Its limit grows with the connection window. So make the connection window much
-        // larger than the stream window, which caps the unread data of a watch.
+        // responses. A larger connection window allows more such frames. A smaller stream window
+        // limits how much unread data a watch can have. So make the connection window much larger
+        // than the stream window.
         let target = target.initial_stream_window_size(2 << 20).initial_connection_window_size(256 << 20);
 
         // Without the boxes, Rust 1.90 fails to prove that this future is `Send`.

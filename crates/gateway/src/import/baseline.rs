@@ -3,9 +3,9 @@
 //! and only they may be overwritten or deleted. To *claim* a record is to mark it as the import's
 //! own.
 //!
-//! An outage can delay the import at any step and for any length of time, while Synod keeps serving
-//! clients. The whole store is therefore checked before anything is changed, and each record is
-//! checked again just before it is replaced or deleted.
+//! The whole store is checked for clients' writes before anything is changed. That isn't enough,
+//! because an outage can delay the import at any later step and for any length of time, while Synod
+//! keeps serving clients. So each record is checked again just before it is replaced or deleted.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -25,8 +25,9 @@ pub(super) enum Start {
     /// Synod has no keys in the imported range.
     #[default]
     NoKeys,
-    /// An earlier copy has preserved etcd's revision numbers, and has left Synod at this revision.
-    /// `None` if the revision numbers of the two stores have diverged since.
+    /// The import has so far reproduced etcd's revision numbers exactly, and has left Synod at this
+    /// revision. `None` if the import began that way, but the revision numbers of the two stores
+    /// have since diverged.
     Exact(Option<Revision>),
     /// The state is unknown. A [survey](super::survey) must first compare Synod's records with
     /// etcd's history, to look for clients' writes.
@@ -46,8 +47,8 @@ pub(super) struct Baseline {
     own_until: Revision,
     /// The etcd revision of an earlier import's initial copy, or 0 if there was none.
     first_copy: i64,
-    /// The revisions to which the import has asked Synod to jump, without changing any key. If
-    /// Synod is at one of them, no client has written since the jump.
+    /// The revisions to which the import has asked Synod to skip ahead, without changing any key.
+    /// If Synod is at one of them, no client has written since that skip.
     skips: Vec<Revision>,
     /// The values that the import has written, by the hash of their key.
     copied: HashMap<u64, Copied>,
@@ -119,8 +120,8 @@ impl Baseline {
         self.leases.contains(&lease)
     }
 
-    /// Records that all keys are about to be compared with etcd's. Until a key is claimed again,
-    /// the import doesn't assume that it still exists.
+    /// Records that the import is about to compare all keys with etcd's, and to rewrite those that
+    /// differ. From here on, `must_exist` returns false for a key until it is claimed again.
     pub(super) fn on_overwriting(&mut self) {
         self.copied.values_mut().for_each(|own| own.may_be_gone = true);
     }

@@ -67,8 +67,8 @@ pub async fn compare(
         }
     }
 
-    // Compare at Synod's revision if that lies between etcd's revisions before and after the wait.
-    // Otherwise the stores have no common revision, so read each at its newest revision.
+    // Read both stores at Synod's revision, if etcd has also been at that revision since the wait
+    // began. Otherwise the stores aren't in step, so read each at its own newest revision.
     let newest = at_etcd().await?;
     let is_common = with_revisions && (wanted..=newest).contains(&etcd_revision(in_synod));
     let revision = if is_common { etcd_revision(in_synod) } else { newest };
