@@ -35,13 +35,13 @@ const AUTHORIZATION_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of one tenant's responses that may exceed its memory quota at once. Such an
 /// exception to the quota is called an overdraft.
 const MAX_OVERDRAFTS: usize = 4;
-/// A lagging watch fetches the events that it has missed from the history, in batches. A tenant may
-/// run one such fetch at a time per this many bytes of its memory quota, but at least two. A batch
-/// is about a quarter of this size.
+/// Determines how many fetches from the history a tenant may run at once: its memory quota divided
+/// by this size, but at least two. A lagging watch uses such fetches to get the events that it has
+/// missed. One fetch returns a batch of about a quarter of this size.
 const QUOTA_BYTES_PER_FETCH: usize = 8 << 20;
-/// Limits the concurrent fetches from the history in the whole process, and likewise the jobs on
-/// blocking threads. Each limit is the process's memory limit divided by this size, but at least
-/// two.
+/// Determines two limits for the whole process: the number of concurrent fetches from the history,
+/// and the number of jobs on blocking threads. Each limit is the process's memory limit divided by
+/// this size, but at least two. For example, 1 GiB allows 8 fetches and 8 jobs.
 const MEMORY_BYTES_PER_JOB: u64 = 128 << 20;
 
 /// A tenant: the unit of fair scheduling and of the memory quota.
@@ -72,7 +72,7 @@ pub(crate) struct Limiters {
 pub(crate) struct CallerLimiter {
     caller: Caller,
     shared: Arc<Limiters>,
-    /// The tenant's key in each thread's round-robin scheduler.
+    /// A hash of `caller`, which identifies the tenant in each thread's round-robin scheduler.
     account: u64,
     /// Limits the bytes of lists (range reads) that the tenant is fetching at once. One permit is
     /// one byte.
@@ -91,8 +91,9 @@ pub(crate) struct CallerLimiter {
     history_fetches: Semaphore,
     /// The permit for one transaction whose results exceed the memory quota.
     txn_overdraft: Arc<Semaphore>,
-    /// A snapshot download must hold this single permit before it takes one of the `overdrafts`.
-    /// All of the tenant's downloads together thus hold at most one overdraft.
+    /// A snapshot download must hold this single permit before it takes one of the `overdrafts`. A
+    /// download can stall for a long time, and this keeps the tenant's downloads from holding more
+    /// than one overdraft.
     download_overdraft: Arc<Semaphore>,
     /// Permits for the tenant's expensive jobs, of which two may run at once: see
     /// [`CallerLimiter::begin_job`] and [`CallerLimiter::offload`].

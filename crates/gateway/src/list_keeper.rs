@@ -1,5 +1,5 @@
-//! Keeps a paginated list alive while the gateway isn't reading its pages, for example because the
-//! client is slow.
+//! Keeps a *list* (a paginated read of a key range at one revision) alive while the gateway isn't
+//! reading its pages, for example because the client is slow.
 //!
 //! A learner retains the revision of a list for only a few seconds after each page. After that, a
 //! compaction could make the list fail. A `ListKeeper` prevents this by sending keep-alives.

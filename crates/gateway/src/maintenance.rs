@@ -71,8 +71,9 @@ impl CallContext {
         })
     }
 
-    /// Returns the result of `reads`. During a CORRUPT alarm, it may be that no learner answers, so
-    /// the reads get a short timeout, after which this function returns `None`.
+    /// Returns the result of `reads`. A learner that suspects divergence stops serving, so during a
+    /// CORRUPT alarm there may be no learner that answers. The reads then get a short timeout,
+    /// after which this function returns `None`.
     ///
     /// With `None`, the client's permissions haven't been checked. The response may then reveal
     /// only what `/health` shows to everyone.

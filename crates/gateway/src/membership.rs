@@ -288,8 +288,8 @@ impl Membership {
     /// In etcd mode, these are the entries of the member list. Otherwise they are the running
     /// gateways and the gateways in the cluster file, sorted by their URLs.
     ///
-    /// The cluster file may be outdated. If a membership change has moved a host's roles to a new
-    /// host, that host's gateway is assumed to have moved with them.
+    /// The cluster file may be outdated. If a membership change has moved the roles of host A to
+    /// host B, the gateway that the file lists on A is assumed to have moved to B too.
     pub(crate) fn all(&self) -> Vec<Member> {
         if let Some(registry) = &self.registry {
             registry.learn_from(self.running().map(entry_of));
@@ -303,9 +303,12 @@ impl Membership {
             let member_at =
                 |address: &str| member(&self.cluster, vec![format!("{}://{address}", scheme(&self.cluster))]);
 
-            // If the roles have moved, `current` is only a guess. Skip it in two cases:
+            // `current` differs from `entry` if the roles on the gateway's host have moved to a new
+            // host. `current` is then only a guess at the gateway's address. Don't list it in two
+            // cases:
             //
-            // - A gateway already runs on the new host. Its card has the right port.
+            // - A gateway already runs on the new host. That gateway is listed already, with its
+            //   true port.
             // - The gateway still runs on the old host, without the roles.
             let is_at_new_host =
                 all.values().flat_map(|it| &it.client_ur_ls).any(|url| host(url) == host(&current));
@@ -334,9 +337,10 @@ impl Membership {
             self.poller.rediscover().await;
         }
 
-        // Just after this gateway has started, it hasn't seen any heartbeat change, so other
-        // gateways' cards look stale. A running gateway that isn't in the cluster file would then
-        // be missing from the list. Wait briefly for its next heartbeat.
+        // Another gateway counts as live only after this gateway has seen the heartbeat counter on
+        // its card rise. Just after this gateway has started, no counter has risen yet. A running
+        // gateway that isn't in the cluster file would then be missing from the list. So wait
+        // briefly for its next heartbeat.
         let is_unlisted = |card: Member| self.all().iter().all(|member| member.id != card.id);
         while self.poller.awaits_heartbeats() && self.running().any(is_unlisted) {
             sleep(POLL_INTERVAL / 10).await;
@@ -346,8 +350,9 @@ impl Membership {
     /// Returns the running gateways by ID, including this gateway.
     ///
     /// Learners may keep the card of a hung gateway for a long time. So a gateway is left out if
-    /// the heartbeat counter on its card has stopped rising. Without a leader, all heartbeats stop,
-    /// so no gateway is left out then.
+    /// the heartbeat counter on its card has stopped rising. The counter rises only while the
+    /// cluster answers that gateway's requests. Without a leader, the counters of healthy gateways
+    /// stop too, so no gateway is left out then.
     fn live(&self) -> BTreeMap<u64, Member> {
         let cards =
             self.poller.cards().into_iter().filter(|card| !card.is_stale || self.poller.is_leaderless());

@@ -1,6 +1,7 @@
-//! The first phase of an import: copies etcd's keys into Synod, as they were at one revision. There
-//! are two ways to do so. `load` preserves the keys' revisions, but needs a cluster that has never
-//! been written to. `overwrite` uses ordinary writes, so the keys get new revisions.
+//! The first phase of an import (a live migration from etcd): copies etcd's keys into Synod, as
+//! they were at one revision. There are two ways to do so. `load` preserves the keys' revisions,
+//! but needs a cluster that has never been written to. `overwrite` uses ordinary writes, so the
+//! keys get new revisions.
 //!
 //! Both update the `Baseline`, which records what the import has written, so that the import can
 //! tell its own writes from clients' writes.
@@ -71,8 +72,9 @@ pub(super) async fn load(
         page = next?;
     }
 
-    // `end` makes Synod serve clients, and the load can't start over after that. The import will
-    // need all changes after this revision, so first check that etcd hasn't compacted them.
+    // The import's next phase needs etcd's changes after this revision, so check that etcd hasn't
+    // compacted them. Check before `copy.end()`, because Synod then starts to serve clients, and
+    // the load can't start over.
     source::header(source, &all, header.revision).await?;
 
     // Update the baseline first, because `end` may take effect even if its reply is lost.

@@ -33,8 +33,10 @@ pub(super) async fn imported(client: &Client) -> Option<Lineage> {
     replies.into_iter().flatten().flatten().max_by_key(|it| it.applied)?.lineage.filter(|it| it.is_import)
 }
 
-/// Waits until Synod responds to an empty transaction. After that, an earlier write of this client
-/// whose outcome was unknown can no longer take effect.
+/// Waits until Synod responds to an empty transaction.
+///
+/// This also fences the client's earlier writes whose outcome is unknown. The transaction tells the
+/// cluster that the client has given up on those writes, so they can't take effect later.
 pub(super) async fn wait_for_synod(client: &Client) {
     println!("Synod doesn't answer; trying again");
     while client.txn(Txn::new()).await.is_err_and(|error| error.is_unknown() || error.is_retryable()) {

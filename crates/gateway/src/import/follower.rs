@@ -2,8 +2,9 @@
 //! the initial copy.
 //!
 //! Each etcd revision becomes one *step*, and one `Follow` command carries many steps to Synod. A
-//! revision may delete too many keys to fit into a command. Its step then uses range deletes, or
-//! ends the lease to which the keys are attached.
+//! revision may delete so many keys that the deletes don't fit into a command. Its step then uses
+//! range deletes. If the keys are those of a lease that etcd has revoked, the step instead ends
+//! that lease, which deletes the same keys.
 //!
 //! The copy is *exact* as long as each etcd revision has the same number in Synod. While it is
 //! exact, each command states the revision at which it expects Synod to be. If a client has written
@@ -57,7 +58,8 @@ struct PlannedStep {
     /// per key. They are sent instead if the copy diverges, because the ranges might then include
     /// keys that clients have written.
     single_key_actions: Option<Vec<Action<Bytes>>>,
-    /// The deletes with which etcd removed the lease's keys, if the step ends a lease.
+    /// If the step ends a lease: one delete for each key that the lease had in etcd. These deletes
+    /// aren't sent. They only show which keys the step removes.
     deletes: Vec<Action<Bytes>>,
 }
 
@@ -159,7 +161,8 @@ impl Follower {
         }
     }
 
-    /// Takes the record of which keys the import has written, and leaves an empty record behind.
+    /// Returns the baseline, which records what the import has written, and leaves an empty
+    /// baseline behind.
     pub(super) fn take_baseline(&mut self) -> Baseline {
         std::mem::take(&mut self.baseline)
     }
@@ -187,9 +190,9 @@ impl Follower {
         self.exact
     }
 
-    /// Sends the pending steps, and then checks the leases that were copied to Synod. Fails if one
-    /// of them has expired there and lost its keys. Ends those that have no keys and have ended in
-    /// etcd.
+    /// Sends the pending steps, and then checks the leases that were copied to Synod. Fails if a
+    /// lease has expired in Synod and lost its keys. Ends each lease that has no keys and has
+    /// already ended in etcd.
     pub(super) async fn settle_leases(&mut self, source: &EtcdClient) -> Result<()> {
         self.flush(source).await?;
         self.leases.check_lapsed(|lease| self.attachments.keys_of(lease)).await?;
@@ -316,11 +319,12 @@ impl Follower {
 
         // If the revision deletes exactly the keys of one lease, that lease may have ended in etcd.
         //
-        // - If it has expired, don't replay the deletes. A client may be renewing the lease in
-        //   Synod, and its keys must then stay. End the lease only if no client has renewed it, or
-        //   without `Follow`, let it expire in Synod.
-        // - If it was revoked, replay the deletes. If they don't fit into one command, end the
-        //   lease instead, which deletes the same keys.
+        // - If the lease has expired, don't replay the deletes. A client may be renewing the lease
+        //   in Synod, and its keys must then stay. So send a step that ends the lease only if no
+        //   client has renewed it. That step needs the `Follow` command. If `can_batch` is false,
+        //   just let the lease expire in Synod.
+        // - If the lease was revoked, replay the deletes. If they don't fit into one command, end
+        //   the lease instead, which deletes the same keys.
         if let Some(lease) = self.attachments.emptied_by(&actions) {
             let end = |unless_renewed_since| PlannedStep {
                 step: FollowStep::End { lease, unless_renewed_since },
@@ -470,9 +474,9 @@ impl Follower {
     /// change, unless a divergence has already been reported.
     async fn check_steps(&mut self, count: usize) -> Result<()> {
         let mut deleted = BTreeSet::new();
-        // Collect the puts of these steps. If Synod already has one of their values, that doesn't
-        // count as a client's write, because an earlier attempt to send the steps may have taken
-        // effect.
+        // Collect the puts of these steps. An earlier attempt to send the steps may have taken
+        // effect. So if Synod already has the value of such a put, the value doesn't count as a
+        // client's write.
         let mut puts = BTreeSet::new();
         for planned in self.pending.iter().take(count) {
             let actions = match &planned.step {
@@ -607,8 +611,11 @@ impl Follower {
     }
 
     /// Finds out whether the last command, which had `count` steps, took effect although its
-    /// outcome was unknown. If so, removes those steps from `pending`. Does nothing unless the copy
-    /// is exact, because only an exact copy is harmed by repeating steps.
+    /// outcome was unknown. If so, removes those steps from `pending`.
+    ///
+    /// Only an exact copy needs this check. Synod would reject the repeated command, because its
+    /// revision has advanced, and the copy would then count as diverged. If the copy isn't exact,
+    /// the steps are simply sent again.
     async fn resolve_unknown_outcome(&mut self, count: usize) {
         let Some(before) = self.exact else { return };
         let (key, value) = self.pending[count - 1].witness.clone();

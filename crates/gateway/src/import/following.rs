@@ -22,8 +22,8 @@ use crate::etcd_client::{EtcdClient, etcd_key_range};
 /// How often the loop cleans up the leases that have ended, and checks whether the import should
 /// stop.
 const TICK: Duration = Duration::from_millis(50);
-/// How long the loop waits for the watch to reach the `Target`. After that, and then at this
-/// interval, it checks whether any of etcd's changes are really missing.
+/// While the watch hasn't reached the `Target`, the loop checks at this interval whether etcd has
+/// changes that Synod lacks.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Events that have already arrived are applied as one batch, up to about this number.
 const MAX_EVENTS: usize = 4_096;
@@ -55,8 +55,9 @@ impl Following<'_> {
     /// Follows etcd's changes until the import is asked to stop. Returns once Synod has all changes
     /// that etcd had at that moment.
     pub(super) async fn run(mut self, signals: &Signals) -> Result<()> {
-        // Start the watch at the last copied revision, not at the next one. If etcd had compacted
-        // at the next revision, a watch from there would miss that revision's deletes.
+        // Start the watch at the last copied revision, not at the next one. A compaction at
+        // revision N discards the deletes of revision N, but etcd still accepts a watch that starts
+        // at N. So a watch from the next revision could miss deletes without any error.
         //
         // The source may also be a Synod cluster that was restored at the last copied revision. It
         // has no events for that revision, so the watch fails as "compacted". In that case, check
@@ -150,17 +151,21 @@ impl Following<'_> {
         Ok(Target { revision, check_at: Instant::now() + delay })
     }
 
-    /// Whether the follower has reached the target, or etcd has no change that Synod lacks. etcd's
-    /// progress notifications would be a simpler test, but before etcd 3.5.13 they can arrive ahead
-    /// of the events that they cover.
+    /// Returns true if the follower has reached the target revision. Also returns true if the
+    /// follower is below that revision, but etcd has no change that Synod lacks.
+    ///
+    /// etcd's progress notifications would be a simpler test. But before etcd 3.5.13, they can
+    /// arrive ahead of the events that they cover.
     async fn has_reached(&self, target: &mut Target) -> Result<bool> {
         let own = self.follower.revision();
         if own >= target.revision || Instant::now() < target.check_at {
             return Ok(own >= target.revision);
         }
 
-        // No change is missing if etcd has no key with a newer revision (so no put is missing), and
-        // has exactly as many keys as the follower expects (so no delete is missing).
+        // An exact copy (one that preserves etcd's revision numbers) must reach the target revision
+        // itself. For any other copy, it is enough that no change is missing. No put is missing if
+        // etcd has no key with a revision above `own`. No delete is missing if etcd also has
+        // exactly as many keys as the follower expects.
         if !self.follower.is_exact() {
             let newer =
                 RangeRequest { min_mod_revision: own + 1, limit: 1, keys_only: true, ..Default::default() };

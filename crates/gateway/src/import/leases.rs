@@ -12,9 +12,11 @@
 //! therefore renews the copies with a special command, `Prolong`. The reply shows whether a client
 //! has renewed the lease since the previous `Prolong`.
 //!
-//! The cluster may not accept `Prolong` from this import. The import then uses ordinary renewals,
-//! and infers a client's renewal from a drop in the lease's idle time. In this mode, it doesn't end
-//! a copy whose original has expired, but lets the copy expire in Synod.
+//! The cluster rejects `Prolong` if its cluster version is too old, or if the import has no
+//! permission for administrative commands. The import then uses ordinary renewals. It infers a
+//! client's renewal from a drop in the lease's *idle time*, which is the time since the last
+//! renewal. In this mode, the import doesn't end a copy whose original has expired, but lets the
+//! copy expire in Synod.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -35,7 +37,7 @@ use crate::etcd_client::EtcdClient;
 
 /// The pause between two rounds of lease maintenance. etcd's shortest lease lasts 2 seconds.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
-/// How long one round of requests to etcd may take before it is restarted.
+/// The timeout of `survey`, which runs one round of requests to etcd.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent requests to either store.
 const MAX_CALLS: usize = 64;
@@ -48,7 +50,8 @@ pub(super) const ENDED_TTL: Duration = Duration::from_secs(60);
 pub(super) enum Fate {
     /// The lease exists, and won't expire before this moment.
     Lives(Instant),
-    /// The lease ended before it could have expired, or had already ended when it was copied.
+    /// The lease ended while it still had time left, so it must have been revoked. This state is
+    /// also used for a lease that had already ended when it was copied.
     Revoked,
     /// The lease has ended, possibly by expiry.
     Expired,
@@ -63,8 +66,9 @@ struct LeaseCopy {
     queried_at: Instant,
     /// When the import last renewed or prolonged the copy.
     renewed_at: Instant,
-    /// Synod records a slot for each lease's last renewal. This is the slot that the import's last
-    /// `Prolong` recorded. If Synod has a different slot, a client has renewed the copy since.
+    /// The slot that Synod recorded for the import's last `Prolong` of this copy. Synod stores the
+    /// slot of each lease's last renewal. So if the stored slot differs from this mark, a client
+    /// has renewed the copy since then.
     mark: Option<Slot>,
     /// Used only without `Prolong`: the copy's idle time as Synod reported it in the last round.
     /// `None` if the import renewed the copy in that round.
@@ -117,9 +121,12 @@ impl LeaseCopy {
         self.needs_forwarding = true;
     }
 
-    /// Whether the import should keep renewing the copy. Once a client has renewed the copy, there
-    /// is a limit: the import stops shortly after the expiry time that etcd last reported. Without
-    /// that limit, stopping etcd would make the import keep that client's locks alive forever.
+    /// Whether the import should keep renewing the copy.
+    ///
+    /// The import may be unable to reach etcd, and then never learns that the original has ended.
+    /// If a client has ever renewed the copy, the import therefore stops shortly after the expiry
+    /// time that etcd last reported. Otherwise the client's locks would stay alive forever, even
+    /// after the client has died.
     fn should_keep_alive(&self) -> bool {
         !self.is_gone
             && (self.client_renewed_at.is_none()
@@ -157,8 +164,9 @@ pub(super) struct LeaseCopies {
     /// The leases that Synod had before the import. The import never ends them, even if etcd has a
     /// lease with the same ID.
     foreign: BTreeSet<LeaseId>,
-    /// The lock is held until the reply to a `Prolong` or to a conditional end of a lease arrives,
-    /// so that no `mark` changes in the meantime.
+    /// The mutex stays locked while a command that contains a `mark` is in flight, so that the mark
+    /// can't change meanwhile. Those commands are `Prolong`, and a `Follow` that ends a lease
+    /// unless it was renewed.
     copies: Mutex<BTreeMap<LeaseId, LeaseCopy>>,
     /// Whether the warning that etcd denies forwarded renewals has been printed.
     has_failed_to_forward: AtomicBool,
@@ -243,8 +251,8 @@ impl LeaseCopies {
         Ok(self.is_own(lease) && self.client.granted(lease).await?.is_some_and(|info| info.keys == 0))
     }
 
-    /// Stops maintaining a copy, which must have none of etcd's keys. Also revokes the copy, unless
-    /// a client has attached keys to it.
+    /// Stops maintaining a copy, and revokes it unless a client has attached keys to it. Call this
+    /// only if no key that was copied from etcd is still attached to the copy.
     pub(super) async fn revoke(&self, lease: LeaseId) -> Result<()> {
         if self.is_unused(lease).await? {
             self.client.revoke(lease).await?;
@@ -324,9 +332,10 @@ impl LeaseCopies {
             self.refresh(source, lease).await?;
         }
         if may_have_expired(known().await) {
-            // etcd reports that the lease exists, but has no time left. That reply comes from
-            // etcd's leader, which may apply the expiry later than the member that the import
-            // watches. So query again after a pause.
+            // etcd has deleted the lease's keys, yet reports that the lease exists with no time
+            // left. The deletes came from the etcd member that the import watches, but this reply
+            // comes from etcd's leader. The leader may not have applied the expiry yet, so query
+            // again after a pause.
             sleep(ROUND_PAUSE).await;
             self.refresh(source, lease).await?;
         }
@@ -346,9 +355,10 @@ impl LeaseCopies {
 
     /// Sends a `Follow` command, and returns the number of steps that took effect.
     ///
-    /// A step with `unless_renewed_since` ends a lease only if the lease's last renewal has the
-    /// given slot. This function fills in the copy's `mark` there. If the copy is held, it fills in
-    /// slot 0 instead, so that Synod rejects the step.
+    /// A step with `unless_renewed_since` ends a lease only if the lease hasn't been renewed since
+    /// the given slot. This function sets that slot to the copy's `mark`. If the copy is held, it
+    /// must not end. The slot is then set to 0, which precedes every renewal, so Synod rejects the
+    /// step.
     pub(super) async fn follow(&self, mut command: AdminCommand) -> Result<u64, CallError> {
         let mut copies = None;
         if let AdminCommand::Follow { steps, .. } = &mut command {
@@ -510,8 +520,8 @@ impl LeaseCopies {
     async fn forward(&self, source: &EtcdClient, lease: LeaseId) -> Result<()> {
         self.update(lease, |copy| copy.needs_forwarding = false).await;
 
-        // The renewal may not be real, because the reply to `Prolong` also reports a copy that has
-        // ended as renewed. So check that the copy still exists.
+        // The reply to `Prolong` doesn't distinguish a copy that a client has renewed from a copy
+        // that has ended. So check that the copy still exists.
         if self.client.granted(lease).await?.is_none() {
             self.on_gone(lease).await;
             return Ok(());

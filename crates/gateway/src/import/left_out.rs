@@ -1,5 +1,6 @@
-//! Prints a warning that an import from etcd neither copies nor compares users and roles. The
-//! warning is omitted if etcd has no users, and authentication is disabled in both stores.
+//! An import from etcd neither copies nor compares users and roles. This module warns the operator
+//! about that. The warning is omitted if etcd has no users, and authentication is disabled in both
+//! stores.
 
 use synod_client::Client;
 use synod_console::println;

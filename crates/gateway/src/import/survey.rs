@@ -1,9 +1,10 @@
 //! The survey: a check that runs before a resumed import from etcd changes anything. It makes sure
 //! that copying etcd's keys again wouldn't undo a write that a client has made in Synod.
 //!
-//! A record doesn't show whether a client or an earlier import wrote it. Nor does a matching etcd
-//! cluster ID prove anything, because an etcd that was set up again may have its old ID. So for
-//! each key that differs between the stores, the survey looks for evidence in etcd's history:
+//! A *record* is a key's value, lease and revisions. Synod's record doesn't show whether a client
+//! or an earlier import wrote it. It isn't even certain that the earlier import read from the same
+//! etcd, because an etcd that was set up again may have its old cluster ID. So for each key that
+//! differs between the stores, the survey looks for evidence in etcd's history:
 //!
 //! - The import may delete a record in Synod only if etcd had the same value at the same revision.
 //! - It may replace a record under the same condition, or if the record dates from the earlier
@@ -35,8 +36,9 @@ use crate::etcd_client::{EtcdClient, etcd_key_range};
 
 /// If a watch is silent for this long, it is assumed to have delivered all of etcd's history.
 const HISTORY_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// An import that can't preserve etcd's revisions makes Synod skip far ahead of them. A Synod
-/// revision that is this far above etcd's is taken to be the result of such a skip.
+/// An import that can't preserve etcd's revision numbers first raises Synod's revision to a billion
+/// above etcd's. If a Synod revision exceeds etcd's by at least this gap, it is assumed to have
+/// been raised in that way.
 const RAISED_REVISION_GAP: i64 = 500_000_000;
 
 /// A change that copying the keys would make, and that might undo a client's write. Each `value` is
@@ -48,7 +50,8 @@ enum Conflict {
     /// The key exists only in Synod.
     Delete { value: u64, revision: i64 },
     /// The key exists only in etcd, but Synod may have had it, and a client may have deleted it.
-    /// The conflict is resolved if etcd's history shows a delete of the same `value`.
+    /// `value` is the key's last value in Synod. The conflict is resolved if etcd's history shows a
+    /// delete of that value. With `None`, the conflict can't be resolved.
     Recreate { value: Option<u64> },
 }
 
@@ -63,9 +66,10 @@ fn content_of(kv: &KeyValue) -> u64 {
     content(&kv.value, parse_lease_id(kv.lease))
 }
 
-/// Fails unless an import wrote every record that copying the keys would change. `baseline` is the
-/// import's list of its own records, and the records that turn out to come from etcd are added to
-/// it.
+/// Fails if copying the keys would change a record that a client may have written.
+///
+/// `baseline` lists the records that are known to come from an import. This function adds each
+/// record that turns out to have been copied from etcd.
 pub(super) async fn check(
     client: &Client,
     source: &EtcdClient,
@@ -121,9 +125,9 @@ pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &Ke
     )
 }
 
-/// Compares Synod with etcd at etcd's revision `last`, and returns the changes that might undo a
-/// client's write. The second result lists the missing keys that only cause a warning, because
-/// nothing shows whether a client deleted them in Synod.
+/// Compares Synod with etcd at etcd's revision `last`. Returns the conflicts, and the *unproven*
+/// keys. An unproven key exists only in etcd, and nothing shows whether a client deleted it in
+/// Synod. Such a key only causes a warning.
 async fn find_conflicts(
     client: &Client,
     source: &EtcdClient,
@@ -193,9 +197,11 @@ async fn find_conflicts(
             if has_expired || (is_later && deleted.is_none() && had_until.is_none()) {
                 unproven.push(key);
             } else {
-                // A delete of the same value in etcd's history can resolve this conflict, but only
-                // if the key can't have had that value again afterwards. So require that etcd has
-                // written the key only once since creating it, and with a different value.
+                // Synod has deleted the key, or may have. If etcd deleted the same value, Synod's
+                // delete may be just a copy of etcd's. But etcd may have written that value again
+                // later. The import may then have copied it, and a client may have deleted it. To
+                // rule that out, require that etcd's key is unchanged since it was last created,
+                // and has a different value.
                 let is_earlier =
                     |value: &u64| had_until.is_none() && kv.version == 1 && *value != content_of(kv);
                 let value = deleted.map(|it| it.value).filter(is_earlier);

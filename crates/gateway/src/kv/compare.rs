@@ -25,8 +25,8 @@ fn predicate(compare: &Compare) -> Predicate<Bytes> {
         CompareResult::NotEqual => Comparison::Different,
     };
 
-    // As in etcd, a mismatched operand is treated as 0 or as empty. An example is a version as the
-    // operand of a lease comparison.
+    // The operand's type may not match the target, for example if a lease is compared with a
+    // version. As in etcd, such an operand is treated as 0, or as an empty value.
     let number = match (compare.target(), &compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(number)))
         | (CompareTarget::Create, Some(TargetUnion::CreateRevision(number)))

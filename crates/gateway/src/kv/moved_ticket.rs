@@ -1,10 +1,12 @@
 //! Logs a warning about a write that may give an election two leaders.
 //!
-//! Each candidate has a key, or *ticket*, in the election's queue. The key is named `NAME/LEASE`,
-//! and is attached to that lease. If a leader resumes with a new lease, through etcd's
-//! `ResumeElection`, its next Proclaim attaches the key to the new lease. Synod still counts the
-//! key as a ticket if `LEASE` looks like a generated lease ID. Otherwise the key drops out of the
-//! queue, and Synod may elect a second leader.
+//! Each candidate has a key, or *ticket*, in the election's queue. The key is named `NAME/LEASE`.
+//! Synod normally counts a key as a ticket only if it is attached to the lease in its name.
+//!
+//! If a leader resumes with a new lease, through etcd's `ResumeElection`, its next Proclaim
+//! attaches the key to the new lease. Synod makes an exception for such a key, but only if `LEASE`
+//! looks like a generated lease ID. Otherwise the key drops out of the queue, and Synod may elect a
+//! second leader.
 //!
 //! The gateway still allows the write, because the election may run entirely in etcd's client
 //! library. That library counts every key under `NAME/`, so such an election remains correct.
@@ -19,9 +21,9 @@ use crate::api::etcdserverpb::{PutRequest, TxnRequest};
 use crate::context::CallContext;
 use crate::convert::parse_lease_id;
 
-/// Returns the transaction's put if it may be such a write. The transaction must look like a
-/// Proclaim, which compares a key's create revision and then puts that key. The put's lease must
-/// also differ from the lease in the key's name.
+/// Returns the transaction's put if it may move a ticket to another lease. The transaction must
+/// look like a Proclaim, which compares a key's create revision and then puts that key. The put's
+/// lease must also differ from the lease in the key's name.
 #[inline]
 pub(super) fn suspect(txn: &TxnRequest) -> Option<&PutRequest> {
     let ([guard], [only]) = (&txn.compare[..], &txn.success[..]) else { return None };

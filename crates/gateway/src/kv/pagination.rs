@@ -4,9 +4,9 @@
 //! are read at the same revision (rule D14: a list shows the keys at one moment). Only the last
 //! page has a header, `more` and `count`.
 //!
-//! Kubernetes stops reading a stream once it has the last key. It would miss a last page without
-//! keys, so the last key must be on the last page. The pager therefore ends a full page only after
-//! it has seen that another key follows.
+//! The last page must not be empty unless it is the only page. Kubernetes stops reading a stream
+//! once it has the last key, so it would miss a header that follows on a page of its own. The pager
+//! therefore ends a full page only after it has seen that another key follows.
 
 use std::sync::Arc;
 
@@ -30,8 +30,8 @@ use crate::membership::Membership;
 
 /// The size at which a page is full.
 pub(crate) const PAGE_BYTES: Cap<usize> = Cap::size(1 << 20, 100..=220);
-/// The number of keys in the first message of etcd's RangeStream. Whenever a message is smaller
-/// than [`SMALL_CHUNK_BYTES`], the next message may have twice as many keys.
+/// The number of keys in the first *chunk* (response message) of etcd's RangeStream. Whenever a
+/// chunk is smaller than [`SMALL_CHUNK_BYTES`], the next chunk may have twice as many keys.
 const FIRST_CHUNK_KEYS: usize = 10;
 const SMALL_CHUNK_BYTES: usize = 3 << 18;
 /// The memory that an entry needs in addition to its key and value.
@@ -123,8 +123,9 @@ impl RangeCursor {
 
     /// Prepares the cursor to feed a sort, which needs more data than the request asks for:
     ///
-    /// - The sort applies the limit itself, so the cursor reads the whole range. If the limit
-    ///   applies before sorting, the cursor reads only one key beyond the limit.
+    /// - The sort applies the limit itself, so the cursor reads the whole range. The exception is a
+    ///   request for which etcd sorts only the first keys (see `limits_before_sorting`). The cursor
+    ///   then reads up to the limit, and one more key.
     /// - A sort by value needs the values, even with `keys_only`.
     pub(crate) fn widen_for_sorting(&mut self) {
         self.remaining =
@@ -203,8 +204,9 @@ impl KeyOrderPager {
         &self.list
     }
 
-    /// Sets the header for the last page. This is for a read that fetched its header concurrently
-    /// with its `first` page. If `first` is already the last page, its header is replaced too.
+    /// Sets the header that the last page will have. Use this if the header was fetched
+    /// concurrently with the page `first`, and so wasn't known when the pager was created. If
+    /// `first` is the only page, its header is replaced too.
     pub(crate) fn set_header(&mut self, header: ResponseHeader, first: &mut RangeResponse) {
         let revision = header.revision.max(self.cursor.header.revision);
         self.cursor.header = ResponseHeader { revision, ..header };
@@ -212,7 +214,7 @@ impl KeyOrderPager {
     }
 
     /// Returns a keeper, which sends keep-alives to the learner. The learner then retains the
-    /// list's revision even during a long pause between two pages.
+    /// revision that this pager reads, even during a long pause between two pages.
     pub(crate) fn keeper(&self) -> ListKeeper {
         ListKeeper::new(self.cursor.membership.cluster(), &self.list)
     }
@@ -310,9 +312,10 @@ impl KeyOrderPager {
                 share.add_buffer(memory_bytes(&kv))?;
             }
 
-            // A sorted read fetches its first page with the values, and can do without values only
-            // on later pages. If the learner is omitting records, the first page might never fill
-            // up, and the learner would read every value in the range. So end the first page early.
+            // The first page of a sorted read is fetched with values, but later pages can be
+            // fetched without them, which is cheaper. If the selection makes the learner omit most
+            // records, the first page might never fill up. The learner would then read every value
+            // in the range. So end the first page early.
             let ends_early_for_sort =
                 is_first_page_of_sort && bytes > 0 && self.list.skipped() > 0 && !self.list.has_last_page();
             let cursor = &mut self.cursor;

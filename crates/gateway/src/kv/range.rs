@@ -72,8 +72,8 @@ impl RangePager {
         }
     }
 
-    /// Reads the next page of a range whose pages all stay in memory, and adds the page's size to
-    /// the results in `share`.
+    /// Reads the next page for a caller that keeps all pages in memory. The page therefore counts
+    /// towards the `result_bytes` of `share`, and not towards its temporary buffers.
     pub(crate) async fn next_result(&mut self, share: &mut Share) -> Result<RangeResponse, EtcdError> {
         let page = self.next(Some(share)).await?;
         if page.header.is_some() {
@@ -124,8 +124,8 @@ impl CallContext {
     ) -> Result<RangeResponse, EtcdError> {
         validate_range(&request)?;
 
-        // A get of a single key always fetches the value, so use it only if the response needs the
-        // whole record.
+        // A single key can be read with `Client::record`. But that method always fetches the value,
+        // so use it only if the response needs the whole record.
         if request.range_end.is_empty() && parse_revision(request.revision).is_none() && !is_partial(&request)
         {
             let key = request.key.clone();
@@ -359,7 +359,7 @@ impl CallContext {
             self.limiter.take_turn(PAGE_BYTES.get()).await;
             let mut page = rest.next(None).await?;
             // Keep the page even if it doesn't fit into the quota. `buffer_range` has reserved
-            // twice the size of the first pages, and that surplus covers this page.
+            // twice the size of the earlier pages, so the reservation has space for one more page.
             let fits = reservation.grow_refetchable(page.kvs.iter().map(memory_bytes).sum());
             buffered.kvs.append(&mut page.kvs);
             buffered = RangeResponse { kvs: buffered.kvs, ..page };

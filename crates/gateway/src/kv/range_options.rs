@@ -40,8 +40,9 @@ pub(crate) fn matches_filters(request: &RangeRequest, kv: &KeyValue) -> bool {
         && within(kv.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
-/// Whether the limit picks the first keys in key order, so that only those keys are sorted. etcd
-/// does this if a request has a limit, but no sort order and no revision filter.
+/// Whether the limit is applied before the sort, so that only the first keys in key order are
+/// sorted. etcd does this if a request has a limit, its `sort_order` is `None`, and it has no
+/// revision filter.
 pub(crate) fn limits_before_sorting(request: &RangeRequest) -> bool {
     request.limit > 0 && request.sort_order() == SortOrder::None && !is_filtered(request)
 }

@@ -18,7 +18,7 @@ use crate::limits::response_budget::Share;
 
 /// The maximum number of concurrent reads of one transaction.
 pub(crate) const MAX_CONCURRENT_READS: usize = 16;
-/// A range with at most this limit is probably short.
+/// A range counts as short if its request has a `limit` of at most this many keys.
 const MAX_SHORT_LIMIT: i64 = 64;
 
 /// The responses to the transaction's next ranges, with `None` for a range that wasn't read ahead.

@@ -9,12 +9,13 @@
 //! long range. Each value is then fetched separately, just before its page is sent.
 //!
 //! The revision may be compacted meanwhile. A learner refuses a new read at a compacted revision
-//! (rule D9), but lets a list that is already in progress continue. This has two consequences:
+//! (rule D9). But it lets a *list* (a paginated read) continue if that list is already in progress.
+//! This has two consequences:
 //!
-//! - The pager keeps the first page of the list. Each pass continues the list from that page,
-//!   instead of starting a new list.
-//! - Fetching a value separately is a new read. If it fails because of a compaction, later passes
-//!   keep the values.
+//! - The pager starts only one list, and keeps its first page. Each pass continues the list from
+//!   that page.
+//! - Fetching a value separately is a new read. If that read fails because of a compaction, later
+//!   passes don't leave out the values.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -34,7 +35,8 @@ use crate::list_keeper::ListKeeper;
 
 /// The memory that one pass may use.
 pub(crate) const PASS_BYTES: Cap<usize> = Cap::size(16 << 20, 100..=400);
-/// Maximum number of keys in a page whose values must be fetched.
+/// If a pass has left out the values, a page has at most this many keys, because each value needs a
+/// separate read.
 const MAX_FETCHED_KEYS: Cap<usize> = Cap::size(256, 1..=3);
 
 /// An entry that is ordered by the request's sort order.
@@ -68,9 +70,9 @@ impl Scan {
         if let Some(share) = share
             && first.header.is_none()
         {
-            // `share` is the response's part of the gateway's memory budget. That budget assumes
-            // that each charged byte also has an encoded copy. The heap has no such copy, so charge
-            // only half of its size.
+            // `share` is the response's part of the gateway's memory budget. The budget sets aside
+            // two bytes for each byte that is charged: one for the data, and one for its encoded
+            // copy. The heap has no encoded copy, so charge only half of its size.
             share.add_buffer(PASS_BYTES.get() / 2)?;
         }
 
@@ -234,7 +236,8 @@ impl SortedPager {
                 break;
             }
 
-            // If only a few keys are wanted, scan the other pages without their values.
+            // If only a few keys are wanted, scan the other pages without their values. The values
+            // of the selected keys are fetched separately afterwards.
             self.lacks_values |= self.may_fetch && self.remaining <= MAX_FETCHED_KEYS.get();
             if self.lacks_values {
                 pager = pager.without_values();

@@ -45,7 +45,8 @@ use crate::limits::response_budget::Share;
 /// The maximum number of attempts to run a transaction, if other clients keep changing its keys.
 const MAX_ATTEMPTS: usize = 1_000;
 /// How many times a transaction is retried if the cluster refuses it and `explain_refusal` finds no
-/// cause. Concurrent writes can hide the cause, but are unlikely to do so every time.
+/// cause. That happens if another client changes the keys between the refusal and the search for
+/// its cause. Such a race is unlikely to occur every time.
 const UNEXPLAINED_REFUSALS: usize = 3;
 /// Prefetching stops with an error once the kept values exceed this size, because no cluster would
 /// accept such a transaction.
@@ -57,7 +58,8 @@ enum Prefetched {
     /// The current record for a put that keeps its value or lease.
     Current(Record),
     /// The operation must fail with this error. The second field is one arbitrary key that the
-    /// transaction may change, which `Operation::Refused` needs to abort the transaction.
+    /// transaction may change. The plan puts that key twice, which makes the cluster abort the
+    /// transaction.
     Refused(EtcdError, Option<Bytes>),
 }
 
@@ -65,10 +67,10 @@ enum Prefetched {
 #[derive(Default)]
 struct Guards {
     unchanged: Vec<Condition<Bytes>>,
-    /// Conditions of the form "the key has this lease". With such a condition, the cluster lets a
-    /// put keep its key's lease even if the user has no permission on that lease. The conditions
-    /// count against the transaction's limits, so they are added only after the cluster has denied
-    /// permission.
+    /// Conditions of the form "the key has this lease". A put normally needs permission on its
+    /// lease. The cluster waives that permission if such a condition shows that the key already has
+    /// the lease. The conditions count against the transaction's limits, so they are added only
+    /// after an attempt without them was denied.
     leases: Vec<Condition<Bytes>>,
     /// The size of the values that puts keep, which the transaction has to write again.
     kept_bytes: usize,
@@ -107,7 +109,8 @@ impl Guards {
 /// The way in which a request is translated into a Synod transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
-    /// With extra steps and conditions that save work.
+    /// With extra steps and conditions that save work. For example, an extra step lets the learner
+    /// omit the records that a range's response doesn't need.
     Cheapest,
     /// Without those extras. This form is tried if the cluster rejects the `Cheapest` form as too
     /// large, because the extras may be the cause.
@@ -171,9 +174,8 @@ impl CallContext {
                 plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
             }
 
-            // A linearizable transaction is evaluated by reads only in its first attempt. That
-            // attempt may have failed because a compaction removed the revision that it was
-            // reading, so retries go through the log.
+            // For a linearizable transaction, use reads only in the first attempt. Reads can fail
+            // if a compaction removes their revision, so all retries go through the log.
             let outcome = match as_reads.filter(|_| attempt == 0 || is_serializable) {
                 Some(consistency) => Box::pin(self.evaluate(&plan, consistency, share)).await?,
                 None => match self.commit(&plan, &mut form, attempt >= UNEXPLAINED_REFUSALS, share).await {
@@ -214,9 +216,10 @@ impl CallContext {
     /// Runs a plan through the cluster's log. Returns `None` if the plan had no effect and must run
     /// again.
     ///
-    /// If the plan reaches an operation that must fail, the cluster refuses it with `DuplicateKey`
-    /// (see `Operation::Refused`). `explain_refusal` then finds the real error. If it finds none,
-    /// the plan must run again, or with `is_last` the refusal itself is returned.
+    /// The plan may contain an operation that is known to fail, an `Operation::Refused`. It is
+    /// encoded as two puts of the same key, so the cluster answers `DuplicateKey` if that operation
+    /// is reached. `explain_refusal` then looks for the real error. If it finds none, the plan must
+    /// run again. But if `is_last` is true, the cluster's refusal is returned instead.
     async fn commit(
         &self,
         plan: &Plan,
@@ -406,7 +409,8 @@ fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
 /// - If all its ranges are serializable, the transaction is serializable too, as in etcd. It uses
 ///   stale reads.
 /// - Otherwise it uses linearizable reads if a range of several keys has a limit, `count_only` or
-///   `keys_only`. In all other cases, the log is faster.
+///   `keys_only`. Such a read fetches only the data that the response needs. In all other cases,
+///   the log is faster.
 fn read_only_consistency(request: &TxnRequest) -> Option<Consistency> {
     let (mut is_serializable, mut is_partial) = (None, false);
     for range in ranges(request) {

@@ -32,8 +32,8 @@ pub(crate) struct Plan {
 
 pub(crate) enum Operation {
     /// A read at the current revision. The optional *selection* holds the request's filters, order
-    /// and limit. It is encoded as an extra step after the read step. The learner applies it to
-    /// that read step, and omits the records that the response doesn't need.
+    /// and limit, so that the learner can omit the records that the response doesn't need. The
+    /// selection is sent as an extra step, directly after the read step to which it applies.
     Range(RangeRequest, Option<Selection>),
     /// A read at an older revision, with its response. History doesn't change, so the gateway has
     /// done this read in advance.
@@ -56,7 +56,7 @@ pub(crate) enum Operation {
         is_put: bool,
         error: EtcdError,
         /// One arbitrary key that the transaction may change, or `None` if it changes no keys.
-        /// `push_steps` uses this key to make the cluster abort the transaction.
+        /// `push_steps` puts this key twice, which makes the cluster abort the transaction.
         key: Option<Bytes>,
     },
 }

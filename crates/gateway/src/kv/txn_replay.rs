@@ -4,9 +4,9 @@
 //! - It serves a read-only transaction without a slot in the log. Each range is read with its own
 //!   limit and options.
 //! - It reconstructs the results of a committed transaction, if they were too large for one reply
-//!   or if the learner that had them has failed. Every learner knows whether the conditions
-//!   succeeded, and the revision of the changes. The other results follow from the keys at the
-//!   previous revision, which any learner can read from its history.
+//!   or if the learner that had them has failed. Even then, the reply says whether the conditions
+//!   succeeded, and at which revision the keys changed. The other results follow from the keys at
+//!   the previous revision, which any learner can read from its history.
 //!
 //! The results count against two memory limits: the *response budget* of all tenants together,
 //! through a `Share`, and the tenant's own memory quota, `held_bytes`.
@@ -75,8 +75,8 @@ impl CallContext {
         match revision {
             Some(revision) => Box::pin(self.reconstruct(plan, succeeded, revision, share)).await.map(Some),
             // The plan changed nothing, so the reply has no revision at which to replay it.
-            // Evaluate it at the current revision instead. That is valid if the plan changes
-            // nothing there either.
+            // Evaluate it at the current revision instead. If the plan changes nothing at that
+            // revision either, the client can't tell that the first run ever happened.
             None => Box::pin(self.evaluate(plan, Consistency::Linearizable, share)).await,
         }
     }
@@ -113,9 +113,8 @@ impl CallContext {
                 Err(EtcdError::ResponseTooLarge { .. }) => {
                     return Err(taken_effect_error(revision, "are too large for this server's memory"));
                 }
-                // Unlike the errors in the last arm, this error isn't reported as a timeout.
-                // Clients would retry the request, and each retry would write again and fail in the
-                // same way.
+                // Don't report this error as a timeout. Clients would retry the request, and each
+                // retry would write again and fail in the same way.
                 Err(EtcdError::MemoryQuota) => {
                     return Err(taken_effect_error(revision, "are too large for held_bytes"));
                 }
@@ -230,9 +229,9 @@ impl<'a> Replay<'a> {
                     steps.push(Executed::Range(self.read(&keys, range).await?));
                 }
                 Operation::Historical(_) => {}
-                // This operation fails, so the remaining operations don't matter. The transaction
-                // has no writes, so its results so far are valid, and `ResponseBuilder` reports the
-                // error.
+                // This operation fails, so the remaining operations don't matter. `key: None` means
+                // that the transaction has no writes. Return the results so far, and
+                // `ResponseBuilder` will report the error when it reaches this operation.
                 Operation::Refused { key: None, .. } => break,
                 // This operation fails in a transaction that has writes, so abandon the replay. The
                 // next attempt goes through the log, and determines which error the client gets.

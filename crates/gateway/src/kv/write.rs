@@ -75,8 +75,9 @@ impl CallContext {
         let revision = parse_revision(request.revision).unwrap_or_default();
         // Compacting an already compacted revision must fail. The learner normally reports that
         // case in a *receipt*, an extra message that precedes the write's reply. But there may be
-        // no receipt, for example from a learner of release 0.1.1. As a fallback, first try to read
-        // the preceding revision, which fails if that revision is compacted.
+        // no receipt, for example from a learner of release 0.1.1. So before compacting, try to
+        // read at `revision - 1`. If that read fails as compacted, `revision` was compacted
+        // already.
         let before = Revision(revision.0.saturating_sub(1));
         let read = self.admin_client.list(KeyRange::none()).at(before).with(Consistency::Stale).next().await;
         let (outcome, receipt) = self.client.write_with_receipt(Operation::Compact { revision }).await?;

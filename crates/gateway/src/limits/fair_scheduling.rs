@@ -3,13 +3,13 @@
 //!
 //! Requests queue in two places that the gateway controls:
 //!
-//! - In the thread's queue of runnable tasks. The tenants share this queue by deficit round robin,
-//!   and one pass through the tasks is one round. A tenant that has used its quantum waits for the
-//!   next round, which follows without a pause.
-//! - On the connection to a learner, which the thread's anonymous clients share. Large lists (range
-//!   reads) would make this queue long. So each tenant has a *window*, which limits the total size
-//!   of the lists that it is fetching at once. The size of a list is estimated from the tenant's
-//!   earlier lists.
+//! - In the thread's queue of runnable tasks. The tenants share this queue by deficit round robin.
+//!   A tenant that has used its quantum waits for the next round. That round begins as soon as the
+//!   thread has polled its other runnable tasks.
+//! - On the connection to a learner. All anonymous clients of a thread use the same connection,
+//!   even if they are different tenants. One tenant's large lists (range reads) would delay the
+//!   others there. So each tenant has a *window*, which limits the total size of the lists that it
+//!   is fetching at once. The size of a list is estimated from the tenant's earlier lists.
 //!
 //! Neither limit applies to a tenant that has the thread to itself.
 
@@ -25,8 +25,8 @@ use super::CallerLimiter;
 use crate::error::EtcdError;
 use crate::limits::request_size::LARGE_MESSAGE_BYTES;
 
-/// The fixed cost of a request. Costs are measured in bytes, and a request's size is added to this
-/// cost. It is higher than in a learner, because a gateway also has to process HTTP.
+/// The fixed cost of a request, to which the request's size is added. Costs are measured in bytes.
+/// The fixed cost is higher than in a learner, because a gateway also has to process HTTP.
 const CALL_BYTES: u64 = 8 * fair_scheduling::CALL_BYTES;
 /// A tenant counts as having the thread to itself after this many requests without any from another
 /// tenant.

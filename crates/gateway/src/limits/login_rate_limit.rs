@@ -6,7 +6,7 @@
 //! failures, and the maximum of 2 seconds after 23. Other addresses and other users aren't affected
 //! (rule A8: no user can take all the time).
 //!
-//! The limit counts different passwords rather than requests:
+//! Repeated attempts with the same password get special treatment:
 //!
 //! - A password that is known to be wrong is rejected again without waiting in the queue. Programs
 //!   that keep retrying an old password therefore don't lock out other clients.
@@ -65,8 +65,9 @@ struct Attempts {
     checked_at: Instant,
     /// The digests of the latest wrong passwords.
     wrong: VecDeque<u64>,
-    /// The most recent passwords that were queued but not checked, as pairs of digest and place. A
-    /// retry with the same password gets its earlier place back.
+    /// The places of the latest passwords that haven't been checked yet, as pairs of digest and
+    /// place. An entry stays if its client gives up, so a retry with the same password gets its
+    /// earlier place back.
     places: VecDeque<(u64, u64)>,
     /// The highest place handed out so far. A place is a ticket number, and lower numbers go first.
     last_place: u64,
@@ -178,7 +179,8 @@ impl Drop for Attempt<'_> {
 impl LoginRateLimiter {
     /// Waits for the attempt's turn, runs the password check `verify`, and records the result.
     /// `password_and_hash` is the attempted password together with the user's stored hash. Attempts
-    /// with equal values count as retries of the same password.
+    /// with equal values count as retries of the same password. Because the stored hash is
+    /// included, a wrong password is checked again once the user's password has changed.
     pub(crate) async fn check_password(
         &self,
         limiter: &CallerLimiter,

@@ -2,11 +2,11 @@
 //! responses. A tenant, or `Caller`, is a user or the address of an anonymous client. The quota
 //! upholds rules A8 (no user can take all memory) and I14 (memory stays within its limits).
 //!
-//! A request or a watch that would exceed the quota is rejected. Responses are treated differently
-//! if their data can be read from the cluster again. They may fill only half of the quota. A
-//! response that doesn't fit needs an *overdraft* permit, which allows it to exceed the limit. Each
-//! tenant has a few such permits. If none is free, the gateway drops the response's data, waits for
-//! a permit, and reads the data again.
+//! A request or a watch that would exceed the quota is rejected. A response can wait instead, if
+//! its data is *refetchable*, that is, can be read from the cluster again. Such responses may fill
+//! only half of the quota. A response that doesn't fit needs an *overdraft* permit, which allows it
+//! to exceed the limit. Each tenant has a few such permits. If none is free, the gateway drops the
+//! response's data, waits for a permit, and reads the data again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,8 +24,8 @@ use super::CallerLimiter;
 use super::response_budget::Share;
 use crate::error::EtcdError;
 
-/// The memory that is charged for each request and each watch. Messages up to this size aren't
-/// charged separately.
+/// The fixed amount of memory that is charged for each request and each watch. This amount also
+/// covers small messages, so a message up to this size causes no further charge.
 pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
 /// How long a response waits for an overdraft permit. The wait needs a limit because the client may
 /// never read the responses that hold the permits.
@@ -44,10 +44,10 @@ pub(crate) struct Reservation {
 
 /// The memory for one transaction's read results.
 ///
-/// The results are charged twice, because the encoded response is a second copy. The transaction
-/// may already be committed, so rejecting its results is a last resort:
+/// The transaction may already be committed, so rejecting its results is a last resort:
 ///
-/// - Results up to a quarter of the quota are charged to the quota, if they fit.
+/// - Results up to a quarter of the quota are charged to the quota, if they fit. The charge is
+///   twice their size, because the encoded response is a second copy.
 /// - Otherwise the transaction waits for an overdraft permit. Each tenant has one such permit for
 ///   transactions.
 /// - Results above three quarters of the quota are rejected.
@@ -183,13 +183,12 @@ impl Reservation {
         bytes <= SMALL_MESSAGE_BYTES || self.grow_for_response(bytes)
     }
 
-    /// Like [`Reservation::grow_refetchable`], but also charges small data, for an RPC that has
-    /// many responses.
+    /// Like [`Reservation::grow_refetchable`], but also charges small data. Use this if one request
+    /// can hold many small pieces of data at once.
     ///
-    /// After the reservation has grown, the tenant's total plus the size of this reservation must
-    /// not exceed half of the quota. A large response thus leaves as much space for other responses
-    /// as it takes itself. For example, with a quota of 64 MiB, one response can reserve at most 16
-    /// MiB.
+    /// Responses may fill only half of the quota. Within that half, a reservation must also leave
+    /// as much space free as it takes itself, so that other responses still fit. For example, with
+    /// a quota of 64 MiB, one response can reserve at most 16 MiB.
     pub(crate) fn grow_for_response(&mut self, bytes: usize) -> bool {
         self.grow_within(bytes, (self.limiter.shared.quota_bytes / 2).saturating_sub(self.bytes + bytes))
     }

@@ -12,8 +12,9 @@ use crate::error::{EtcdError, too_large};
 
 /// The default of etcd's `--max-request-bytes`.
 const DEFAULT_REQUEST_BYTES: usize = 3 << 19;
-/// How far a request may exceed the size limit for values, or `DEFAULT_REQUEST_BYTES` if that is
-/// larger. A request beyond this allowance is rejected without being read.
+/// The allowance by which a request may exceed its base limit. The base limit is the larger of the
+/// maximum value size and `DEFAULT_REQUEST_BYTES`. A request beyond this allowance is rejected
+/// without being read.
 const GRPC_OVERHEAD_BYTES: usize = 1 << 19;
 /// A request above this size counts as large. Before buffering it, the gateway asks the cluster
 /// whether the client has permission for any key. For a smaller request, that round trip isn't

@@ -53,10 +53,10 @@ impl ResponseBudget {
 /// Returns the size of the largest new share that a tenant may take, if its other shares add up to
 /// `caller_bytes`.
 ///
-/// The memory that stays free must cover a quarter of the tenant's new total, which is left for
-/// other tenants. It must also cover an eighth of the new share, which is left for this tenant's
-/// smaller responses. For example, if 110 MiB are free, a tenant that holds nothing can take 80
-/// MiB. That leaves 20 + 10 MiB.
+/// The new share must leave two amounts free. A quarter of the tenant's new total stays free for
+/// other tenants. An eighth of the new share stays free for this tenant's smaller responses. For
+/// example, if 110 MiB are free, a tenant that holds nothing can take 80 MiB. That leaves 20 + 10
+/// MiB.
 fn threshold(free_bytes: usize, caller_bytes: usize) -> usize {
     free_bytes.saturating_sub(caller_bytes / 4) / 11 * 8
 }
@@ -122,7 +122,7 @@ impl Share {
         self.cover()
     }
 
-    /// Like `add_result`, but for buffered data, which never fails with `ResponseTooLarge`.
+    /// Like `add_result`, but for buffered data. This function never fails with `ResponseTooLarge`.
     pub(crate) fn add_buffer(&mut self, bytes: usize) -> Result<(), EtcdError> {
         self.buffer_bytes += bytes;
         self.cover()
@@ -147,7 +147,7 @@ impl Share {
         self.buffer_bytes = 0;
     }
 
-    /// Returns the granted memory that the share doesn't need to the budget.
+    /// Shrinks the share to the memory that it needs, and returns the excess to the budget.
     pub(crate) fn trim(&mut self) {
         self.shrink_to(self.needed_bytes());
     }

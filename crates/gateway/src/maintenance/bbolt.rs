@@ -22,7 +22,7 @@ const FREELIST_PAGE: u16 = 0x10;
 const BUCKET_FLAG: u32 = 0x01;
 /// The number of pages in the file's *head*: two meta pages, and an empty freelist.
 const HEAD_PAGES: usize = 3;
-/// The maximum capacity with which `take` allocates the next in-memory buffer.
+/// `take` replaces the buffer with an empty one, and preallocates at most this many bytes for it.
 const MAX_SPARE_BYTES: usize = 384 << 10;
 
 /// A key and its value.
@@ -175,8 +175,8 @@ impl Level {
     /// four nodes, or if they fit into `min_bytes`.
     ///
     /// A page takes as many nodes as fit. But it takes at least two, and leaves at least two for
-    /// the following page. Otherwise a branch page could have only one child, and bbolt would panic
-    /// when it rebalances that child.
+    /// the following page. Otherwise a branch page could have only one child. bbolt would panic
+    /// when it rebalances the tree, because it expects each child to have a sibling.
     fn next_page_nodes(&self, min_bytes: usize) -> Option<usize> {
         if self.nodes.len() < 4 || PAGE_HEADER_BYTES + self.bytes <= min_bytes {
             return None;

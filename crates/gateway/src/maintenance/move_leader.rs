@@ -23,9 +23,9 @@ use crate::settings::address;
 
 /// The timeout of a leadership transfer if the disks are fast.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// A transfer waits this many times for the disks of a quorum: to finish the old leader's pending
-/// slots, for Phase 1, and for the new leader's first slot. Slow disks extend the timeout
-/// accordingly.
+/// The number of times that a transfer has to wait for a quorum's disks: for the old leader's
+/// pending slots, for Phase 1, and for the new leader's first slot. If the disks are slow, their
+/// delay is added to the timeout this many times.
 const QUORUM_REPLIES: u32 = 3;
 
 impl CallContext {
@@ -61,8 +61,9 @@ impl CallContext {
             candidates.retain(|proposer| !members.contains_key(proposer));
         }
 
-        // No proposer can take over for the target. If the current leader is in another member's
-        // server, that member would still be reported as the leader, so the request must fail.
+        // Without a candidate, leadership stays where it is, and only the target is recorded. That
+        // has no effect if the leading proposer is in another member's server, because that member
+        // would still be reported as the leader. So the request must fail in that case.
         if candidates.is_empty() && leader.is_some_and(|leader| members.contains_key(&leader)) {
             return Err(bad_target());
         }

@@ -9,18 +9,19 @@
 //! The file is streamed, so its size is unlimited. Its *head* (bbolt's meta pages) must be sent
 //! first, but contains the numbers of the last pages. The keys are therefore read in two passes.
 //! The first pass computes the layout from the keys and the sizes of their values, and the second
-//! pass reads the values. Both passes continue the same list at the learner, because a list in
-//! progress survives a compaction. Reading, writing pages and computing the checksum overlap, as
-//! the stages of a pipeline.
+//! pass reads the values. Both passes continue the same *list* (a paginated read at a learner),
+//! because a list that is in progress survives a compaction. Reading, writing pages and computing
+//! the checksum overlap, as the stages of a pipeline.
 //!
-//! etcd files each record under the revision that wrote it, but learners return the records in key
-//! order. To avoid sorting, this module files all older records under the snapshot's revision minus
-//! one. For example, in a snapshot at revision 900, a key that was last modified at revision 17 is
-//! filed under 899. Only the records of revision 900 are filed under 900.
+//! In etcd's backend, records are indexed and ordered by the revision that wrote them. But learners
+//! return the records in key order. To avoid sorting, this module indexes all older records under
+//! the snapshot's revision minus one. For example, in a snapshot at revision 900, a key that was
+//! last modified at revision 17 is indexed under 899. Only the records of revision 900 are indexed
+//! under 900.
 //!
-//! This is safe because etcd takes a key's revisions from the record itself. Only a watch depends
-//! on where a record is filed. The file is marked as compacted at 900, so a watch can only ask
-//! which keys changed at 900.
+//! This is safe because the record itself contains the key's true revisions, and etcd reports
+//! those. Only a watch would notice that a record is indexed under 899. But the file is marked as
+//! compacted at 900, so etcd rejects a watch that starts before 900.
 
 mod checksum;
 mod contents;
@@ -81,8 +82,8 @@ pub(crate) async fn snapshot(
 async fn check_root(ctx: &CallContext) -> Result<Consistency, EtcdError> {
     let is_cut_off = || ctx.membership.poller().is_cut_off_for(CUT_OFF_TIME);
     let cut_off = async {
-        // Wait before the first check, so that the quorum read in `ctx.check_root` gets a chance.
-        // That read can succeed even if no proposer is running.
+        // Wait before the first check, so that the quorum read in `ctx.check_root` gets a chance. A
+        // member counts as cut off if it sees no leader, but a quorum read needs no leader.
         sleep(POLL_INTERVAL).await;
         while !is_cut_off() {
             sleep(POLL_INTERVAL / 4).await;
@@ -225,8 +226,9 @@ impl Download {
         // There are also two batches: one is produced while the other is hashed.
         let buffer_bytes = ctx.streamed_list_bytes() / 2 * 3 + 2 * BATCH_BYTES.get();
         reservation.grow(buffer_bytes).await?;
-        // The response budget assumes that each charged byte also has an encoded copy.
-        // `buffer_bytes` already includes those copies, so charge only half.
+        // The response budget sets aside two bytes for each byte that is charged: one for the data,
+        // and one for its encoded copy. `buffer_bytes` already includes the encoded copies, so
+        // charge only half.
         let mut share = Share::for_stream(&ctx.limiter, buffer_bytes / 2).await?;
 
         let Moment { state, first, list, keeper } = Moment::read(&ctx, consistency).await?;

@@ -11,10 +11,10 @@
 //! high-water mark, which is the revision that the gateway's serializable reads must reach.
 //!
 //! The Raft term in responses is the round of the leader's ballot plus one, because etcd's first
-//! leader has term 2. Clients such as Patroni judge by the term whether a response is stale, so a
-//! response with a new term must include all earlier writes. The term therefore rises only after a
-//! probe has raised the high-water mark. A cluster that was loaded from etcd or from a backup adds
-//! an offset, so that its terms continue above the old terms.
+//! leader has term 2. Clients such as Patroni consider a response stale if it has an old term, and
+//! trust it otherwise. A response with a new term must therefore include all earlier writes. So the
+//! term rises only after a probe has raised the high-water mark. A cluster that was loaded from
+//! etcd or from a backup adds an offset, so that its terms continue above the old terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -65,8 +65,9 @@ const NO_TERM: u64 = 1;
 /// divides by it.
 const PAGE_BYTES: u64 = 4 << 10;
 
-/// The fields of a card that follow the `Member` message. The card of a gateway that hangs or loses
-/// its quorum may persist, but its `probes` counter stops rising.
+/// The fields of a card that follow the `Member` message. If a gateway hangs or loses its quorum,
+/// learners may still keep its card. Other gateways notice that the card's `probes` counter has
+/// stopped rising.
 #[derive(Message)]
 struct Heartbeat {
     /// The number of the gateway's successful probes. Earlier releases don't send this field.
@@ -102,15 +103,16 @@ pub(crate) struct Card {
 struct LearnerReports {
     /// When each card was first and last seen.
     cards: BTreeMap<Bytes, (Instant, Instant)>,
-    /// The time of each learner's first report. The cards in that report may be of any age.
+    /// The time of each learner's first report. The cards in a first report may be old, so they
+    /// don't prove that their gateways are serving.
     first_reports: BTreeMap<NodeId, Instant>,
-    /// Operators' overrides of which process should lead, such as the last MoveLeader's target.
+    /// The operators' choices of which process should lead, such as the last MoveLeader's target.
     edits: PlacementEdits,
     /// The size of the keys and values, in bytes.
     bytes: u64,
     /// The storage quota, or 0 if there is none.
     quota_bytes: u64,
-    /// The cluster of each connected learner.
+    /// The ID of the cluster to which each connected learner belongs.
     clusters: BTreeMap<NodeId, ClusterId>,
     /// The problems that each connected learner reports.
     troubles: BTreeMap<NodeId, Vec<Trouble>>,
@@ -120,12 +122,13 @@ struct LearnerReports {
     last_cluster: Option<ClusterId>,
     /// Whether any learner has reported its `Stage`: new, loading or serving.
     has_stage: bool,
-    /// The cluster's ID, once it has reached the serving stage. Its lineage is then final.
+    /// The cluster's ID, once the cluster is *settled*: it has reached the serving stage, so its
+    /// lineage is final.
     settled: Option<ClusterId>,
     /// The cluster's ID, once its cluster version is known to be at least 6.
     upgraded: Option<ClusterId>,
     lineage: Option<Lineage>,
-    /// The last time, in Unix seconds, at which no gateway was too old to sign its tokens.
+    /// The last time, in Unix seconds, at which all running gateways signed their tokens.
     all_signed_at: u64,
 }
 
@@ -139,14 +142,16 @@ impl LearnerReports {
     }
 
     /// Merges the cards that a learner has reported, and drops expired cards. Returns whether some
-    /// tokens have become invalid. That happens when a *lasting* key (a key derived from a key
-    /// file) is on no card any more, or when the last gateway that is too old to sign tokens is
-    /// gone.
+    /// tokens have become invalid, which happens in two cases:
+    ///
+    /// - A *lasting* signing key (one derived from a key file) is on no card any more.
+    /// - The last *keyless* gateway is gone. Such a gateway is too old to sign its tokens.
     fn merge_cards(&mut self, learner: NodeId, cards: Vec<Bytes>) -> bool {
         let had_keyless = self.has_keyless_gateway();
         let now = Instant::now();
         if self.clusters.is_empty() {
-            // No learner was connected. Renew the cards, to give other gateways time to reconnect.
+            // No learner was connected, so no card could arrive. Restart the cards' expiry timers,
+            // to give the other gateways time to reconnect.
             self.cards.values_mut().for_each(|(_, seen_at)| *seen_at = now);
         }
         self.first_reports.entry(learner).or_insert(now);
@@ -159,8 +164,8 @@ impl LearnerReports {
             return has_lost_key;
         }
 
-        // Backdate the time, because an old gateway without signing keys may just have started, and
-        // its card may not have arrived yet.
+        // Backdate the time, because a keyless gateway may just have started, and its card may not
+        // have arrived yet.
         self.all_signed_at = unix_seconds().saturating_sub(POLL_TIMEOUT.as_secs());
         had_keyless || has_lost_key
     }
@@ -192,7 +197,7 @@ pub(crate) struct ClusterPoller {
     epoch: AtomicU64,
     epoch_changed: Notify,
     keys: KeyRing,
-    /// The highest round in a leader's ballot that the current cluster has reported.
+    /// The highest round of any leader's ballot that the current cluster has reported.
     round: watch::Sender<u64>,
     /// The ballot of the newest leader that the current cluster has reported.
     ballot: Mutex<Ballot>,
@@ -263,8 +268,9 @@ impl ClusterPoller {
         Ok(())
     }
 
-    /// Periodically looks up the maximum size of a value. A large request also causes a lookup, but
-    /// a gateway that only serves reads gets none, and must still reserve memory for large values.
+    /// Periodically looks up the maximum size of a value. A large request also causes a lookup. But
+    /// a gateway that only serves reads never receives a large request, and must still know how
+    /// much memory to reserve for the values that it reads.
     async fn follow_value_limit(&self, client: &Client) {
         loop {
             sleep(LIMIT_INTERVAL).await;
@@ -296,7 +302,7 @@ impl ClusterPoller {
     }
 
     /// Refreshes the learners' reports, to find out whether the cluster has finished loading. A
-    /// load raises the term, and even the first response after it must have the new term.
+    /// load changes the term's offset, and even the first response after the load must include it.
     pub(crate) async fn settle(&self) {
         let first_report = async {
             let _heard = self.reports.subscribe().wait_for(|reports| reports.has_stage).await.is_ok();
@@ -310,15 +316,15 @@ impl ClusterPoller {
         }
     }
 
-    /// If the cluster was loaded from etcd or from a backup, returns the revision of that source.
-    /// Returns `None` if the cluster skipped revisions after the load.
+    /// If the cluster was loaded from etcd or from a backup, returns the revision of the loaded
+    /// data. Returns `None` if the cluster didn't continue from that revision, but skipped ahead.
     pub(crate) fn moved_at(&self) -> Option<Revision> {
         self.reports.borrow().lineage.filter(|it| it.base_round > 0 && it.skip == 0).map(|it| it.revision)
     }
 
-    /// Records the stage and the lineage that a learner has reported. A learner that belongs to no
-    /// cluster knows nothing about the others, so its report counts only if there is no earlier
-    /// one.
+    /// Records the stage and the lineage that a learner has reported. A learner that hasn't joined
+    /// a cluster yet can't know the cluster's stage. Its report therefore counts only if no learner
+    /// has reported before.
     fn on_freshness(
         &self,
         reports: &mut LearnerReports,
@@ -346,7 +352,8 @@ impl ClusterPoller {
         self.instance
     }
 
-    /// Waits briefly until a term is known. Clients would take a response without it for stale.
+    /// Waits briefly until the leader's term is known. Until then, responses have `NO_TERM`, and
+    /// clients would consider them stale.
     pub(crate) async fn wait_for_term(&self) {
         drop(timeout(POLL_INTERVAL, self.round.subscribe().wait_for(|round| *round > 0)).await);
     }
@@ -397,7 +404,8 @@ impl ClusterPoller {
     }
 
     /// Whether to accept an unsigned token that was issued at the time `issued`. Only gateways of
-    /// old releases issue such tokens, so such a gateway must have been running ever since then.
+    /// old releases issue unsigned tokens. The token is accepted only if there has been such a
+    /// gateway at all times since `issued`.
     pub(crate) fn accepts_unsigned(&self, issued: u64) -> bool {
         let reports = self.reports.borrow();
         reports.has_keyless_gateway() && issued >= reports.all_signed_at
@@ -458,8 +466,9 @@ impl ClusterPoller {
             let Heartbeat { probes, instance, proposer, .. } = Heartbeat::decode(bytes.clone()).ok()?;
             let is_serving = probes.is_none_or(|probes| probes > 0 && since.elapsed() < HEARTBEAT_TIMEOUT);
 
-            // Each heartbeat changes the card, so `since` is normally the time of the last one. But
-            // a card in a learner's first report may be much older than that report.
+            // Each heartbeat changes the card's bytes, so `since` is normally the time of the
+            // gateway's last heartbeat. But if the card came in a learner's first report, its
+            // heartbeat may be much older than `since`.
             let is_news = reports.first_reports.values().all(|first| first != since);
             Some(Card {
                 bytes: bytes.clone(),
@@ -514,9 +523,9 @@ impl ClusterPoller {
         self.discovered.borrow().as_ref().map_or_else(|| file.clone(), |cluster| file.with_cluster(cluster))
     }
 
-    /// Returns the current address of the gateway that the cluster file lists as `entry`. A gateway
-    /// is assumed to move with the roles on its host. Returns `None` if those roles have left the
-    /// cluster, or if their addresses don't determine the gateway's.
+    /// Returns the current address of the gateway that the cluster file lists as `entry`. If the
+    /// roles on the gateway's host have moved to a new host, the gateway is assumed to have moved
+    /// too. Returns `None` if those roles have left the cluster, or if the new host is unclear.
     pub(crate) fn gateway_address(&self, file: &Cluster, entry: &str) -> Option<String> {
         gateway_address(file, self.discovered.borrow().as_ref().unwrap_or(file), entry)
     }
@@ -586,7 +595,7 @@ impl ClusterPoller {
 
     /// Returns the timeout of a linearizable read, given its `usual` timeout on fast disks.
     pub(crate) fn read_timeout(&self, usual: Duration) -> Duration {
-        // Count the delay three times, because a read may wait for several syncs in a row. For
+        // Add a multiple of the delay, because a read may wait for several disk syncs in a row. For
         // example, a busy acceptor needs six syncs to start a new journal segment.
         usual + 3 * self.disk_delay()
     }
@@ -601,10 +610,10 @@ impl ClusterPoller {
             let mark = self.high_water.get();
             let client = client.with_deadline(self.read_timeout(POLL_TIMEOUT));
 
-            // While a proposer reports that it leads, a read is enough to check the quorum.
-            // Otherwise there may still be a leader that only the learners can reach. A read
-            // succeeds even without a leader, so find out with an empty transaction, which needs
-            // one.
+            // If a proposer has recently reported that it leads, only the quorum needs checking,
+            // and a read does that. Otherwise there may still be a leader that this gateway can't
+            // reach, but the learners can. A read wouldn't show that, because it succeeds without a
+            // leader. So send an empty transaction, which needs a leader.
             let current = if self.has_recent_leader() {
                 client.record("", Consistency::Linearizable).await.map(|read| Some(read.value.revision))
             } else {
@@ -640,7 +649,8 @@ impl ClusterPoller {
         *highest = ballot.max(*highest);
 
         let round = ballot.round;
-        // Report the first term without a probe. It may be outdated, as after a restart of etcd.
+        // Set the first term without waiting for a probe. This term may be outdated, but so may the
+        // first term that a restarted etcd member reports.
         let _ = self.term.compare_exchange(NO_TERM, round + 1, Ordering::Relaxed, Ordering::Relaxed);
         let is_new = self.round.send_if_modified(|known| std::mem::replace(known, round.max(*known)) < round);
         self.leader_changes.fetch_add(is_new.into(), Ordering::Relaxed);
@@ -725,8 +735,9 @@ impl Polls<'_> {
 
 impl PollHandler for Polls<'_> {
     async fn poll(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
-        // A process that belongs to no cluster yet may later join a different cluster. Don't poll
-        // it, because the card would give it this cluster's signing keys (rule S13).
+        // Don't poll a process that belongs to no cluster yet, because the card contains signing
+        // keys. The process may later join another cluster, which must not get those keys. (Rule
+        // S13 ties a process to a cluster only once the process has data.)
         if connection.profile().is_none() && self.poller.reports.borrow().last_cluster.is_some() {
             return Err(RpcError::Closed);
         }

@@ -77,8 +77,9 @@ impl Contents {
             ("auth", auth),
             ("authRoles", roles),
             ("authUsers", users),
-            // This bucket must stay empty. If it has an entry, Synod's restore assumes that a real
-            // etcd has run on the file.
+            // This bucket must not get the `clusterVersion` entry that etcd writes. From that
+            // entry, Synod's restore would conclude that etcd has run on the file, and that the
+            // data in Synod's own bucket is outdated.
             ("cluster", Vec::new()),
             ("lease", leases.into_iter().map(lease_entry).collect()),
             ("members", Vec::new()),

@@ -34,8 +34,9 @@ impl Moment {
         loop {
             match Box::pin(Moment::read_once(ctx, consistency)).await {
                 Ok(moment) => return Ok(moment),
-                // Give up, because the Synod client has already retried this error. The exception
-                // is a compaction, since another attempt reads a later slot.
+                // Give up, because the Synod client has already retried this request. But don't
+                // give up on a compaction error: the next attempt reads at a later slot, and can
+                // succeed.
                 Err(StateFetchError::Call(error))
                     if !matches!(error, CallError::Failed(Failure::Compacted { .. })) =>
                 {
