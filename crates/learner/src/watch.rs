@@ -12,13 +12,13 @@
 //! changes its keys.
 //!
 //! If a user loses the permission for a synced watch, the watch ends immediately (A7: users see
-//! only the keys that their roles allow). If it ended only at its next event, a client that then
-//! started a new watch would miss that event.
+//! only the keys that their roles allow). Otherwise the client would get the refusal later, in
+//! place of the next event. If it then started a new watch, it would miss that event.
 //!
-//! A cursor may be ahead of this learner. Usually the learner just lags, and the watch waits. But a
-//! cluster that was restored from a backup reuses revision numbers of the original cluster. There,
-//! a cursor beyond the cluster's revision stems from the original cluster, and the watch must end.
-//! A read barrier tells the two cases apart.
+//! A cursor may be *ahead* of this learner. Usually the learner just lags, and the watch waits. But
+//! a cluster that was restored from a backup reuses revision numbers of the original cluster. So in
+//! a restored cluster, such a watch first waits for a read barrier, which rules out lag. If the
+//! cursor is still ahead afterwards, it stems from the original cluster, and the watch ends.
 
 mod event_batch;
 mod synced;
@@ -48,13 +48,14 @@ use unsynced::{MIN_BATCHED_WATCHES, SharedScan};
 /// The watches that haven't been answered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Watches {
-    /// Watches that have arrived consecutively, and will be handled together. They are handled
-    /// before the current batch of events ends.
+    /// Watches that have arrived consecutively, and will be handled together. They are handled at
+    /// the latest when the learner has processed its current batch of incoming messages.
     arrived: Vec<(Watcher, WatchRequest)>,
     synced: SyncedWatches,
-    /// The watches that wait for a read barrier. Each has a cursor ahead of this learner, and
-    /// either lacks permission or may stem from before a restore. The watch isn't refused before
-    /// the barrier completes, because this learner may only be lagging.
+    /// The watches that wait for a read barrier. Each has a cursor ahead of this learner. In
+    /// addition, either its user lacks the permission, or the cluster was restored from a backup.
+    /// Such a watch isn't refused before the barrier completes, because this learner may only be
+    /// lagging.
     ahead: BTreeSet<WatchId>,
     /// The count of changes to users and roles when the permissions of the synced watches were last
     /// checked.
@@ -87,8 +88,9 @@ impl Watches {
     /// Queues a watch. [`Watches::handle_arrived`] must be called before any other kind of message
     /// is handled.
     ///
-    /// Clients rely on that order. If a later range query is answered while a watch isn't, the
-    /// client concludes that the watched keys haven't changed (D18).
+    /// Clients rely on that order. A client may send a range query after a watch. If the query is
+    /// answered while the watch isn't, the client concludes that the watched keys haven't changed.
+    /// So answering the query first could make the client miss a change (D18).
     pub(crate) fn on_watch(&mut self, client: ClientId, watch: WatchRequest, old_values: OldValues) {
         self.arrived.push((Watcher { client, old_values }, watch));
     }
@@ -177,9 +179,10 @@ impl Watches {
         }
     }
 
-    /// Called when the quorum read for the client's request `id` is complete, so that this learner
-    /// is no longer lagging behind that request. Returns whether the request was the read barrier
-    /// of a watch. If so, the watch is refused, or its client is asked to send it again.
+    /// Called when the quorum read for the client's request `id` is complete. This learner has then
+    /// applied every write that was acknowledged before that request. Returns whether the request
+    /// was the read barrier of a watch. If so, the watch is refused, or its client is asked to send
+    /// it again.
     pub(crate) fn on_read_barrier<S: Storage>(
         &mut self,
         client: ClientId,
@@ -242,8 +245,8 @@ impl Watches {
         if before < watchable_after {
             // The history lacks some of this slot's changes, because the slot has changed more than
             // the history retains, or has completed a restore. Watches that need those changes must
-            // try another learner. Watches that are ahead are sent again, so that they are checked
-            // for a restore.
+            // try another learner. Watches that are ahead must be sent again, so that `handle`
+            // checks whether their cursors stem from before a restore.
             let result = QueryResult::Elsewhere { oldest: history.oldest_readable() };
             self.end_synced(|_, cursor| cursor.revision < watchable_after, &result, state, effects);
             self.end_synced(
@@ -328,9 +331,10 @@ impl Watches {
         }
     }
 
-    /// Ends the watches that need changes which an installed snapshot has skipped. Their clients
-    /// must use another learner. If this learner expects to fetch those changes from its peers (a
-    /// backfill), the clients may retry here instead.
+    /// Called after a peer's snapshot was installed. The history then lacks the changes before that
+    /// snapshot, so this ends the watches that need them. Their clients must use another learner.
+    /// If this learner expects to fetch those changes from its peers (a backfill), the clients may
+    /// retry here instead. Also ends the watches that have lost their permission.
     pub(crate) fn on_installed<S: Storage>(
         &mut self,
         admission: &mut Admission,
@@ -345,8 +349,8 @@ impl Watches {
         };
         self.end_synced(|_, cursor| cursor.revision < oldest, &result, state, effects);
 
-        // Watches that are ahead must be sent again, because their cursors may stem from before the
-        // restore.
+        // In a restored cluster, a cursor that is ahead may stem from the original cluster. The
+        // clients must send those watches again, so that `handle` checks them.
         if state.machine.is_restored() {
             self.end_synced(
                 |_, cursor| cursor.revision > oldest,

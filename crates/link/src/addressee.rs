@@ -20,7 +20,8 @@ const MAX_PEEKED_BYTES: usize = 16 << 10;
 /// The node and the protocol that an inbound connection asks for in its first bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addressee {
-    /// The name of the requested node, such as `a1`, if the bytes name a node.
+    /// The name of the requested node, such as `a1`, if the bytes name a node. The `tls` module
+    /// calls this name the certificate's holder.
     holder: Option<String>,
     /// Whether the peer requests HTTP.
     pub is_web: bool,

@@ -28,13 +28,14 @@ use tracing::warn;
 /// This is also the time after which a refusal expires, unless a new survey confirms it.
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(10);
 
-/// A refusal: a survey has found that some clusters answer, but that the client must not use any of
-/// them.
+/// The record of a refusal: a survey has found that some clusters answer, but that the client must
+/// not use any of them.
 #[derive(Debug)]
 struct Doubt {
     reason: Reason,
-    /// Since when all surveys have found it futile to wait for the client's own cluster. `None` if
-    /// the latest survey found that waiting may help.
+    /// Since when all surveys have found it *futile* to wait for the client's own cluster. Waiting
+    /// is futile if other clusters seem to have replaced it permanently, or if the client has no
+    /// cluster yet. `None` if the latest survey found that waiting may help.
     futile_since: Option<Instant>,
     /// When a survey last made this finding.
     confirmed_at: Instant,
@@ -51,7 +52,7 @@ struct State {
     known: ClientKnowledge,
     /// The latest survey's refusal of the clusters that answered, if it refused them.
     doubt: Option<Doubt>,
-    /// The member whose hello triggered the survey that is running, if any.
+    /// The member whose handshake triggered the survey that is running, if any.
     surveyed: Option<NodeId>,
     /// For each address, the foreign cluster that was last logged there. This avoids repeating the
     /// warning.
@@ -68,13 +69,14 @@ pub struct Affiliation {
     name: ClusterName,
     state: Mutex<State>,
     /// A change counter. It increases whenever the chosen cluster or its roster changes. Until a
-    /// cluster is chosen, it also increases whenever `State::surveyed` is set or cleared.
+    /// cluster is chosen, it also increases whenever `State::surveyed` is set or cleared, because
+    /// that changes the result of `pending_choice`.
     version: AtomicU64,
     changed: Notify,
     /// When the latest survey ended, counting only the surveys that a connection triggered. The
     /// mutex is held while such a survey runs.
     surveyed_at: tokio::sync::Mutex<Option<Instant>>,
-    /// Held by the one task that watches for other clusters (see `has_doubtful_seeds`).
+    /// Held by the one task that polls the doubtful seeds (see `has_doubtful_seeds`).
     seed_polling: tokio::sync::Mutex<()>,
 }
 
@@ -143,7 +145,7 @@ impl Affiliation {
     }
 
     /// Whether the client may have chosen the wrong cluster. The *seeds* are the addresses that the
-    /// client was configured with. If the chosen cluster has only a minority of them, the seeds
+    /// client was configured with. If the chosen cluster runs at only a minority of them, the seeds
     /// outside that cluster are *doubtful*: the intended cluster may yet appear there.
     pub fn has_doubtful_seeds(&self) -> bool {
         !self.state().known.doubtful_seeds().is_empty()
@@ -218,13 +220,14 @@ impl Affiliation {
         }
     }
 
-    /// Whether a peer evidently belongs to the intended cluster. That is so if the peer reports a
-    /// quorum, and its cluster has exactly the name and the members in the client's cluster file.
+    /// Whether a peer evidently belongs to the intended cluster. The peer must report that it is in
+    /// contact with a working cluster. That cluster must have exactly the name and the members in
+    /// the client's cluster file.
     pub(crate) fn agrees_with(&self, introduction: &Introduction) -> bool {
         self.state().known.is_described_by(introduction)
     }
 
-    /// Records the member whose hello has triggered a survey. `None` means that the survey has
+    /// Records the member whose handshake has triggered a survey. `None` means that the survey has
     /// ended.
     pub(crate) fn set_surveyed(&self, member: Option<NodeId>) {
         let mut state = self.state();
@@ -264,7 +267,8 @@ impl Affiliation {
         self.state().doubt.as_ref().filter(|doubt| doubt.is_recent()).map(|doubt| doubt.reason.to_string())
     }
 
-    /// Like `refusal`, but only if waiting for the client's own cluster is futile.
+    /// Like `refusal`, but only if waiting is futile: other clusters seem to have replaced the
+    /// client's own cluster permanently, or the client has no cluster yet.
     pub fn firm_refusal(&self) -> Option<String> {
         let state = self.state();
         let doubt = state.doubt.as_ref().filter(|doubt| doubt.is_recent())?;
@@ -330,8 +334,9 @@ impl Affiliation {
         let (reason, is_futile) = match self.verdict(&state.known, seen) {
             Verdict::Stay | Verdict::Wait(Reason::TooFewAnswers) => return,
             Verdict::Move(cluster, ground) => return self.move_to(&mut state.known, cluster, ground, seen),
-            // Waiting may help. But it counts as futile for a client without a cluster, because
-            // that client has no watch or lock that would justify a longer wait.
+            // The policy advises waiting. A client that has no cluster yet still treats that as
+            // futile, so that its requests eventually fail. It has no watch or lock that would
+            // justify a longer wait.
             Verdict::Wait(reason) => (reason, before.is_none()),
             Verdict::Refuse(reason) => (reason, true),
         };

@@ -29,7 +29,7 @@ pub use crate::tls::CredentialsError as KeysError;
 pub use crate::tls::certificate_expiry as certified_until;
 pub use crate::tls::check_gateway_credentials as check_gateway_keys;
 
-/// The released path of [`crate::inspect`].
+/// The old name of the module [`crate::inspect`].
 pub mod examine {
     pub use crate::tls::inspect::is_valid_name as is_name;
     pub use crate::tls::inspect::names_and_expiry as names_and_end;

@@ -34,7 +34,8 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 pub struct Link {
     /// The peer's hello.
     pub hello: Hello,
-    /// The user named in the peer's certificate. `None` if no user's permissions restrict the peer.
+    /// The user named in the peer's certificate. `None` if the peer isn't limited to the
+    /// permissions of one user.
     pub user: Option<String>,
     /// Frames from the peer.
     pub reader: FrameReader,
@@ -135,8 +136,8 @@ pub struct FrameReader {
     /// Whether more bytes must be read before the next attempt to decode. Decoding the same
     /// incomplete frame again could report progress although nothing has arrived.
     needs_bytes: bool,
-    /// Whether the peer runs the same release as this process. That determines how strictly its
-    /// frames are decoded.
+    /// Whether the peer runs the same release as this process. If it doesn't, some frames that
+    /// can't be decoded are skipped instead of causing an error.
     release: Release,
     /// The newest protocol version that the peer supports.
     protocol: u32,
@@ -171,7 +172,7 @@ impl FrameReader {
         self.framing.codec.set_max_frame_length(bytes);
     }
 
-    /// Records what the peer said about itself in its greeting, the first frame of the handshake.
+    /// Records what the peer said about itself in the first frame of the handshake.
     pub(crate) fn set_peer(&mut self, release: Release, protocol: u32, introduction: Option<Introduction>) {
         self.introduction = introduction.map(Box::new);
         self.release = release;
@@ -280,7 +281,8 @@ impl FrameReader {
         }
     }
 
-    /// The next message. Skips pings, pongs and trace messages. Cancel-safe.
+    /// The next message for a role. Skips all other frames, such as pings and control messages.
+    /// Cancel-safe.
     pub async fn message<M: Payload>(&mut self) -> Result<M, LinkError> {
         loop {
             match self.frame().await? {

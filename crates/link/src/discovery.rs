@@ -36,7 +36,8 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// The scope that is attached to `cluster`. Without an attachment, any cluster may be reached.
+    /// The scope that `attached_to` has attached to `cluster`. Without one, any cluster may be
+    /// reached.
     pub fn of(cluster: &Cluster) -> Scope {
         Affiliation::of(cluster).map_or(Scope::AnyCluster, Scope::Own)
     }
@@ -113,8 +114,8 @@ impl Scope {
                 let link =
                     self.dial(cluster, &Hello::new(ClientId(from.0 ^ rank), to, cluster), timeout).await?;
                 if is_elsewhere && rank == 0 && link.profile().is_none() {
-                    // The peer at the file's address belongs to no cluster, so it may be a new
-                    // process on a host that the member has left. Wait, so that the attempt at the
+                    // The peer at the file's address reports no cluster ID. So it may be a new
+                    // process, on a host that the member has left. Wait, so that the attempt at the
                     // roster's address can finish first.
                     tokio::time::sleep_until(last_call(Instant::now())).await;
                 }
@@ -143,8 +144,8 @@ impl Scope {
         let mut found = (*rosters.now).clone();
         found.addresses = current.nodes().map(|(node, address)| (node, address.into())).collect();
         for (Link { hello, .. }, address) in reached.into_iter().flatten() {
-            // Ignore an acceptor that is formed, but whose disk isn't the one in the roster. It has
-            // this member's ID, but isn't this member.
+            // Ignore an acceptor that belongs to a cluster, but whose disk isn't the one in the
+            // roster. It has this member's ID, but isn't this member.
             let is_replaced = matches!(hello.from, NodeId::Acceptor(id)
             if hello.standing.cluster.is_some() && hello.standing.disk != found.disks.get(&id).copied());
             if !is_replaced {
@@ -166,13 +167,16 @@ pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result
 /// Phase-1 quorum of that roster's acceptors has replied, or else for the replies that arrive
 /// within `timeout`. Returns `None` if no process knows a roster.
 ///
-/// If several clusters answer, they are ranked by these criteria, in order:
+/// If `cluster` isn't tied to a cluster ID yet and several clusters answer, they are ranked by
+/// these criteria, in order:
 ///
 /// 1. A successor is preferred to the cluster that it replaced.
 /// 2. A cluster with the name in the cluster file is preferred.
-/// 3. The cluster with more of the file's addresses is preferred.
+/// 3. A cluster that has a quorum, or could still get one, is preferred.
+/// 4. The cluster with more of the file's addresses is preferred.
 ///
-/// If the best clusters tie, the result is `None`.
+/// The result is `None` if the best clusters tie. It may also be `None` if the best cluster runs at
+/// only a minority of the file's addresses.
 pub async fn discover_members(cluster: &Cluster, from: NodeId, timeout: Duration) -> Option<Members> {
     Scope::of(cluster).discover_members(cluster, from, timeout).await
 }

@@ -13,7 +13,8 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// How long to wait for the name server, or for one address, before the next option is tried.
+/// How long to wait for the name server before its last answer is used. Also how long to wait for
+/// one address before the next address is tried too.
 const HEAD_START: Duration = Duration::from_millis(100);
 
 /// The cache entry of one `host:port`.

@@ -52,9 +52,9 @@ pub enum LinkError {
     OtherName(NodeId),
 }
 
-/// The error for a connecting peer that claims to be a member, but runs on another host. Its
-/// external (etcd-style) certificate names the IP address from which it connects, but not that
-/// member's host.
+/// The error for a connecting peer that claims to be a member, but runs on a different host than
+/// the roster lists for that member. The peer has a certificate that an operator made for etcd.
+/// That certificate names the IP address from which the peer connects, but not the listed host.
 #[derive(Debug, thiserror::Error)]
 #[error("a caller says that it is {}, and its certificate doesn't name the host of such a member", .0.from)]
 pub(crate) struct UnlistedHost(pub(crate) Hello, pub(crate) Option<Introduction>);

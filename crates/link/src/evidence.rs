@@ -19,8 +19,8 @@ pub struct Evidence {
     pub dialed: Option<IpAddr>,
     /// The secret that the peer sent to prove that it can read a member's data directory.
     pub key: Option<MemberKey>,
-    /// The members whose hosts appear in the peer's certificate, if that is an external
-    /// (etcd-style) certificate. Empty if the certificate wasn't required to name a member's host.
+    /// The members whose hosts appear in the peer's certificate, if that is a certificate that an
+    /// operator made for etcd. Empty if the certificate wasn't required to name a member's host.
     pub named: Vec<NodeId>,
     pub(crate) socket: Weak<WriteHalf>,
 }

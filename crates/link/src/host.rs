@@ -8,8 +8,8 @@
 //! paused, a run is then exactly repeatable.
 //!
 //! A task belongs to the host on which it was spawned, so async code must spawn tasks with
-//! [`spawn`] or [`inherit`]. Tasks that are spawned in any other way belong to the first host,
-//! which is the test's [`Host::current`].
+//! [`spawn`] or [`inherit`]. Tasks that are spawned in any other way run on the first host. The
+//! test's own code runs there too, and gets that host from [`Host::current`].
 
 mod task;
 
@@ -191,9 +191,10 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     if is_virtual() { Host::current().spawn(async { work() }) } else { tokio::task::spawn_blocking(work) }
 }
 
-/// Shuts down a runtime before the process exits. It waits for blocking work, because the TLS
-/// library may abort the process if a handshake is still running after the library's exit handlers.
-/// But it waits only briefly, so that a terminal read or a stuck disk can't make the exit hang.
+/// Shuts down a runtime before the process exits. It waits for the runtime's threads, because one
+/// of them may be in a TLS handshake. The TLS library may abort the process if a handshake is still
+/// running after the library's exit handlers have run. The wait is brief, so that a terminal read
+/// or a stuck disk can't make the exit hang.
 #[doc(hidden)]
 pub fn shut_down(runtime: tokio::runtime::Runtime) {
     runtime.shutdown_timeout(Duration::from_millis(250));

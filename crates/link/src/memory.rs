@@ -4,9 +4,11 @@
 //!
 //! A connection consists of two pipes, one for each direction. Each pipe uses the route from one
 //! host to the other, which may be partitioned, delayed or limited in bandwidth. One task,
-//! [`Network::run`], moves the bytes as tokio's clock advances. Every packet takes at least a
-//! millisecond. Otherwise a program that sends requests without a pause would keep virtual time
-//! from advancing.
+//! [`Network::run`], moves the bytes as tokio's clock advances.
+//!
+//! Every packet takes at least a millisecond. tokio's paused clock advances only when all tasks are
+//! idle. So with instant packets, a program that sends one request after another would stop the
+//! clock.
 
 mod socket;
 

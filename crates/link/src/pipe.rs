@@ -2,8 +2,8 @@
 //! while it is idle.
 //!
 //! Each direction has one bounded buffer, so a slow reader blocks its writer, as with a socket. The
-//! reader takes over the whole buffer instead of copying it. So the only system call happens when
-//! the runtime wakes the other thread.
+//! reader takes over the whole buffer instead of copying it. The bytes don't pass through the
+//! kernel, so a system call is needed only to wake the other thread.
 //!
 //! tokio's `duplex` isn't suitable, because it has no non-blocking write and its buffer never
 //! shrinks.
@@ -18,7 +18,7 @@ use tokio::task::coop;
 
 /// The most bytes that may be written but not yet read.
 const WINDOW_BYTES: usize = 256 << 10;
-/// The capacity that a sender's own buffer (in `Outbox`) may keep while idle, if it writes to a
+/// The capacity that an `Outbox` may keep in its own buffer while it is idle, if it writes to a
 /// pipe.
 pub(crate) const IDLE_BUFFER_BYTES: usize = 1 << 10;
 

@@ -2,8 +2,9 @@
 //! the client obtains everything that it would need from that file, in two steps:
 //!
 //! 1. It asks the seed for the roster, which members send to any client.
-//! 2. It connects to a member of that roster, and requests the settings. Its handshake should carry
-//!    a hash of the cluster's limits, which it doesn't know yet, so it sends [`UNKNOWN_LIMITS`].
+//! 2. It connects to a member of that roster, and requests the settings. A handshake normally
+//!    carries a hash of the cluster's limits, such as the maximum size of a value. The client
+//!    doesn't know them yet, so it sends [`UNKNOWN_LIMITS`] instead.
 //!
 //! With TLS, the cluster's name comes from the client's own certificate.
 //!
@@ -87,9 +88,9 @@ pub async fn members_at(
     Ok(known.rosters.now.is_known().then_some(known))
 }
 
-/// Asks the member at `address` for its `PublicFacts`, such as the digest of its key. `trailer` can
-/// add a further request, for example that the member dial another member first. Returns `None` if
-/// the reply has no facts, as with earlier releases.
+/// Asks the member at `address` for its `PublicFacts`, such as the digest of the secret with which
+/// it proves that it is a member. `trailer` can add a further request, for example that the member
+/// dial another member first. Returns `None` if the reply has no facts, as with earlier releases.
 pub async fn facts_at(
     cluster: &Cluster,
     address: &str,

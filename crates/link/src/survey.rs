@@ -153,13 +153,14 @@ impl Survey {
             places.extend(candidates.flat_map(members_of));
 
             // The client may accept a cluster that it has rejected so far, if that cluster turns
-            // out to be restored or recovered from the right source. So request its lineage.
+            // out to have been restored or recovered. Its lineage would show that, so request the
+            // lineage.
             for other in verdict.lacking_sources().into_iter().filter(|it| lineage_requested.insert(it.id)) {
                 lineages.push(with_lineage(self.cluster.clone(), other, self.timeout));
             }
 
-            // Once the chosen cluster has a quorum, either stop, or set a deadline for the
-            // addresses that are still silent.
+            // Once the chosen cluster is known to have a quorum of acceptors, either stop, or set a
+            // deadline for the addresses that are still silent.
             let chosen = chosen.and_then(|id| seen.profile(id));
             if let Some(chosen) = chosen.filter(|it| it.rosters.now.is_known() && seen.has_quorum(it)) {
                 let is_outdated =
@@ -209,9 +210,10 @@ fn record(seen: &mut Sightings, node: NodeId, address: &str, reply: Result<Roste
     }
 }
 
-/// Looks for foreign clusters at the client's configured addresses, which are those in `file` and
-/// its endpoints. Skips the addresses of `members`, the client's own cluster. Returns each address
-/// at which a foreign cluster answers, with a description of that cluster.
+/// Looks for foreign clusters at the client's configured addresses: those in `file`, and any that
+/// the client was given instead of a file. Skips the addresses of `members`, the client's own
+/// cluster. Returns each address at which a foreign cluster answers, with a description of that
+/// cluster.
 pub async fn other_clusters(
     affiliation: Arc<Affiliation>,
     file: &Cluster,
@@ -232,8 +234,8 @@ pub async fn other_clusters(
     join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// Warns if the client may have chosen the wrong cluster. This applies if the chosen cluster has
-/// only a minority of the client's configured addresses. The function polls the remaining
+/// Warns if the client may have chosen the wrong cluster. This applies if the chosen cluster runs
+/// at only a minority of the client's configured addresses. The function polls the remaining
 /// addresses, and logs a warning when another cluster appears there.
 ///
 /// Never returns. If several tasks run this for one affiliation, only one of them polls at a time.

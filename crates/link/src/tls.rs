@@ -3,8 +3,9 @@
 //! A TLS directory contains `ca.pem`, and for each process a file with its certificate and private
 //! key, such as `a1.pem`. The stem of that file name (`a1`) is called the *holder*. Clients with
 //! full access all share the holder `client`. A certificate names its holder and its cluster, but
-//! no addresses, so processes can move. Both sides of a connection must have a certificate.
-//! Connections use TLS 1.3, without session resumption.
+//! no addresses, so processes can move. With these certificates, Synod's processes authenticate
+//! each other in both directions, and use TLS 1.3 without session resumption. A gateway also
+//! accepts TLS 1.2 from etcd clients.
 //!
 //! There are two ways to use certificates that Synod didn't generate, such as those of the etcd
 //! that it replaces:
@@ -341,8 +342,9 @@ fn latest(source: &Source) -> Result<Credentials, CredentialsError> {
 /// Loads the certificate and key in `file`. `authority` is the CA file. Without it, clients need no
 /// certificate.
 ///
-/// If `name` is given, the certificate must pass verification, and must be for the DNS name `name`
-/// or `USER.name`.
+/// If `name` is given, the certificate must pass verification, and must be for that DNS name. A
+/// user's certificate is accepted too. Its DNS name has the user in front, as in
+/// `ann.client.prod.synod.internal`.
 fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Credentials, CredentialsError> {
     let refuse = CredentialsError::new;
     let own = |error: rustls::Error| refuse(file, describe(&error));
@@ -481,7 +483,7 @@ fn dns_names(certificate: &[u8]) -> Vec<&str> {
     Fields::of(certificate).map(|fields| fields.names.valid_dns().collect()).unwrap_or_default()
 }
 
-/// If the certificate has a DNS name of the form `USER.name`, returns `USER`.
+/// If the certificate has a DNS name that consists of a user, a dot and `name`, returns the user.
 fn user_under(certificate: &CertificateDer<'_>, name: &str) -> Option<String> {
     // DNS names are case-insensitive.
     let suffix = name.to_lowercase();

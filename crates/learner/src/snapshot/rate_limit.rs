@@ -32,9 +32,10 @@ use crate::timer::{Out, Timer};
 const SNAPSHOT_RATIO: (u64, u64) = (3, 2);
 /// Fetch at least 4 bytes of the log while it grows by 3.
 const LOG_RATIO: (u64, u64) = (4, 3);
-/// `PAUSE_MS_PER_SLOT` is the pause that each new slot earns. So at 500 slots per second, the full
-/// rate limit applies. At most `MAX_EARNED_MS` can be saved up.
+/// The milliseconds of pause that each newly chosen slot earns. At 500 slots per second, every
+/// second earns a whole second of pause, so the full rate limit applies.
 const PAUSE_MS_PER_SLOT: u64 = 2;
+/// The most milliseconds of earned pause that can be saved for later.
 const MAX_EARNED_MS: u64 = 500;
 
 /// The rate limit of a join, until the learner has caught up with the log.
@@ -49,7 +50,8 @@ pub(super) struct JoinRateLimit {
 }
 
 impl JoinRateLimit {
-    /// Makes the pauses depend on the clients' writes: from this call on, pauses must be earned.
+    /// From this call on, pauses must be earned by newly chosen slots. The rate limit then depends
+    /// on the cluster's write load.
     pub(super) fn follow_load(&mut self) {
         self.earned = Some((0, Slot::ZERO));
     }
@@ -123,7 +125,7 @@ impl JoinRateLimit {
 struct Phase {
     /// The minimum ratio of fetched bytes to the log's growth, as numerator and denominator.
     min_ratio: (u64, u64),
-    /// How many times longer the pauses are than those of a snapshot.
+    /// The factor by which pauses are lengthened: 1 for the snapshot, and 2 for the log.
     pause_factor: u64,
     /// Bytes fetched in this phase.
     fetched_bytes: u64,

@@ -9,21 +9,26 @@
 //!
 //! The new state replaces the old one only when the last chunk has arrived and the whole snapshot
 //! has been verified. The replacement is atomic, and never overwrites a newer state (safety rule
-//! S7). It includes the cached replies, so retried commands are still deduplicated (S9). Nothing is
-//! durable before the next checkpoint, so after an earlier crash the learner has its old state.
+//! S7). It includes the cached replies, so retried commands are still deduplicated (S9). The new
+//! state becomes durable with the next checkpoint. A learner that crashes before that checkpoint
+//! restarts with its old state.
 //!
 //! If a peer doesn't reply, the next peer with a snapshot of the same slot is asked. If there is no
 //! such peer, the download starts over. If no learner can help, an error with advice is logged
-//! once.
+//! once. A repair is different: it asks only one peer, and is abandoned if that peer fails.
 //!
 //! Requests are pipelined, so that the sender, the link and the receiver work in parallel. As in
-//! TCP's slow start, each chunk that arrives adds one request to the window, unless the rate limit
-//! pauses. On a slow link, a chunk becomes a [transfer](synod_protocol::transport#transfers): a
-//! large message that is still arriving. Chunks then don't time out, and only two are in flight.
+//! TCP's slow start, each chunk that arrives widens the window by one request, up to `WINDOW`. The
+//! window doesn't grow during a pause of the rate limit, or once a pipelined request has timed out.
+//!
+//! On a slow link, a chunk takes long to arrive. The transport then reports a
+//! [transfer](synod_protocol::transport#transfers), which means that a large message is still
+//! arriving. During a transfer, requests don't time out, and the window is `NARROW_WINDOW`.
 //!
 //! The disk engine writes the new state to disk as it arrives. If the disk is full, the receiver
-//! sends no requests until there is space, so that chunks don't pile up in memory. If that takes
-//! long, the peer drops its snapshot, and lets the acceptors truncate the log after it.
+//! sends no requests until there is space, so that chunks don't pile up in memory. If the wait is
+//! long, the peer drops its snapshot, and the acceptors may truncate the log after that snapshot.
+//! The download must then start over.
 
 use std::collections::BTreeSet;
 
@@ -78,7 +83,8 @@ struct Download<S> {
     refused: BTreeSet<LearnerId>,
     /// The slot of the snapshot, and the state built so far. `None` until the first chunk arrives.
     building: Option<(Slot, SnapshotLoader<S>)>,
-    /// The cursor of the next chunk.
+    /// The position in the snapshot at which the next chunk begins. Each chunk carries the cursor
+    /// of the chunk after it.
     cursor: Bytes,
     bytes: u64,
     /// Whether any chunk has been requested.
@@ -88,8 +94,8 @@ struct Download<S> {
     is_pipelined: bool,
     /// The number of chunks that were requested from `source`, and haven't arrived.
     in_flight: u64,
-    /// Whether a timeout has occurred while requests were pipelined, which wastes the chunks in
-    /// flight. If so, the window never grows again in this download.
+    /// Whether a pipelined request has timed out, so that the chunks in flight were wasted. If so,
+    /// arriving chunks don't widen the window for the rest of this download.
     has_lost_window: bool,
     /// Whether a chunk has arrived since the timer was set.
     has_progressed: bool,
@@ -126,8 +132,9 @@ impl<S> Download<S> {
         }
     }
 
-    /// The lowest slot of a snapshot that may replace a state at the slot `applied`. Only a repair
-    /// accepts a snapshot of that same slot.
+    /// The lowest slot of a snapshot that may replace a state at the slot `applied`. A repair
+    /// accepts a snapshot of that same slot, because it only needs an intact copy. Any other
+    /// download needs a later slot.
     fn oldest_useful(&self, applied: Slot) -> Slot {
         self.min_slot.max(if self.repair_source.is_some() { applied } else { applied.next() })
     }
@@ -235,7 +242,7 @@ impl<S: Storage> SnapshotReceiver<S> {
     }
 
     /// Advises a client to try another learner, if its request would have to wait for this learner
-    /// to catch up.
+    /// to catch up. `is_recovering` means that this learner has been lagging ever since it started.
     #[inline]
     pub(crate) fn redirect_client(
         &self,
@@ -321,7 +328,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.download.as_ref().is_some_and(|download| download.repair_source.is_some())
     }
 
-    /// Abandons a repair that makes no progress, so that the learner serves again.
+    /// Abandons a repair, so that the learner serves again. This happens if the peer has
+    /// disconnected, the disk is full, or no chunk has arrived for `MAX_REPAIR_IDLE_MS`.
     pub(super) fn abandon_stuck_repair(&mut self, state: &State<S>) {
         let Some(download @ Download { repair_source: Some(source), .. }) = &self.download else { return };
         if !state.is_connected(*source)
@@ -347,7 +355,8 @@ impl<S: Storage> SnapshotReceiver<S> {
     }
 
     /// If no chunk has arrived since the timer was set, repeats the request to the same peer or the
-    /// next one.
+    /// next one. No request is repeated while the rate limit pauses, the disk is full, or a large
+    /// message is still arriving.
     pub(crate) fn on_transfer_timer(&mut self, state: &State<S>, effects: &mut Out) {
         if self.rate_limit.is_paused() {
             return self.set_timer(state, effects);
@@ -402,8 +411,9 @@ impl<S: Storage> SnapshotReceiver<S> {
                 log_stuck(state, download);
                 download.start_over();
                 // Select no source until the timer fires, so that the learner tries to fetch the
-                // log again. An acceptor that was unreachable may have the missing slots. Otherwise
-                // two learners that lack the same slots would ask each other forever.
+                // log again. An acceptor that was unreachable may have the missing slots. Without
+                // this step, two learners that lack the same slots would ask each other for a
+                // snapshot forever.
                 download.source = None;
                 return;
             };
@@ -586,7 +596,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             download.start_over();
             download.source = None;
             download.refused.insert(from);
-            // A repair has no other peer to try, so let it time out at the next check.
+            // A repair has no other peer to try, so make `abandon_stuck_repair` end it.
             if download.repair_source.is_some() {
                 download.idle_ms = MAX_REPAIR_IDLE_MS;
             }
@@ -601,7 +611,7 @@ impl<S: Storage> SnapshotReceiver<S> {
 }
 
 /// The timeout of a request after this many consecutive timeouts. The exponential backoff is
-/// capped, so that the sender doesn't drop its snapshot in the meantime.
+/// capped, because the sender drops its snapshot if it gets no request for `snapshot_keep_ms`.
 fn timeout_ms(timeouts: u32, tuning: &Tuning) -> u64 {
     (tuning.times.resend_ms << timeouts).min(tuning.snapshot_keep_ms / 4).max(tuning.times.resend_ms)
 }

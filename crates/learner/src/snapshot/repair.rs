@@ -34,8 +34,9 @@ pub(crate) struct StoreRepair {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Peer {
-    /// This learner's applied slot when it asked the peer to scrub. The peer must have reached this
-    /// slot before its snapshot is requested.
+    /// This learner's applied slot when it asked the peer to scrub. The peer's snapshot is
+    /// requested only once the peer has reached this slot, because an older snapshot must not
+    /// replace this learner's state.
     asked_at: Option<Slot>,
     /// The last slot that the peer has reported as applied.
     applied: Slot,

@@ -9,13 +9,17 @@
 //! (as in Consul's issue 9609). The pin lasts until the peer has fetched that log too
 //! ([`LogPins`]). Clients don't need the log, so they pin nothing.
 //!
-//! A snapshot is dropped in two cases:
+//! A snapshot is dropped in these cases:
 //!
-//! - No chunk was requested for a while. A client that stays connected may pause for much longer
-//!   than a peer, because it may be writing the backup to a slow pipe.
-//! - The log since the snapshot exceeds `pin_bytes` plus three times the bytes sent so far. This
-//!   bounds the pinned log and the old values that the snapshot keeps alive. Only a transfer that
-//!   is slower than the log's growth has to start over.
+//! - No chunk was requested for a while. This is checked at each *tick*, every `snapshot_keep_ms`.
+//!   A client that stays connected may pause for much longer than a peer, because it may be writing
+//!   the backup to a slow pipe.
+//! - The log has grown too much since the snapshot was taken. The limit is the setting `pin_bytes`,
+//!   plus three times the bytes of the snapshot that were sent so far. This bounds the pinned log
+//!   and the old values that the snapshot keeps alive. Only a transfer that is slower than the
+//!   log's growth has to start over.
+//! - A new snapshot evicts it, because `MAX_SNAPSHOTS` are already kept.
+//! - This learner replaces its own state with a peer's snapshot.
 //!
 //! A record that can't be read fails the transfer, but doesn't stop the learner. So a client may
 //! try a backup even if a table of the disk engine is corrupt. The backup succeeds if it doesn't
@@ -129,9 +133,9 @@ impl<S: Storage> SnapshotSender<S> {
         self.served.last().map(|served| served.snapshot.applied())
     }
 
-    /// The time at which `slot` was proposed, by the leader's clock, in microseconds. It is known
-    /// if the current state or a served snapshot is at that slot, or if `value` has the slot's
-    /// value.
+    /// The time at which `slot` was proposed, by the leader's clock, in microseconds. `value` is
+    /// the slot's chosen value, if the caller still has it. The time is read from that value,
+    /// unless the current state or a served snapshot is at `slot`.
     pub(crate) fn time_of(&self, slot: Slot, value: Option<&Value>, state: &State<S>) -> Option<u64> {
         let current = state.machine.time_us().filter(|_| state.machine.applied() == slot);
         let served = || self.served[self.index_of(slot)?].snapshot.time_us();
@@ -163,16 +167,16 @@ impl<S: Storage> SnapshotSender<S> {
         self.served.iter_mut().for_each(|served| drop(served.usage.peers.remove(&peer)));
     }
 
-    /// Called while a large message to `peer` is still being delivered. That counts as a request
-    /// for the peer's snapshot, because on a slow link one chunk may take longer than an unused
-    /// snapshot is kept.
+    /// Called while a large message to `peer` is still being delivered. Keeps the peer's snapshot
+    /// and its pin alive, as a request would. On a slow link, the snapshot could otherwise expire
+    /// while a single chunk is on its way.
     pub(crate) fn on_transfer(&mut self, peer: LearnerId) {
         for served in self.served.iter_mut().filter(|served| served.usage.peers.contains_key(&peer)) {
             (served.usage.idle_ms, served.usage.pinned_ticks) = (0, 2);
         }
     }
 
-    /// Forgets a client's position. Its snapshot is kept for another tick, so that the client can
+    /// Forgets a client's cursor. Its snapshot is kept for another tick, so that the client can
     /// reconnect and continue.
     pub(crate) fn on_client_disconnect(&mut self, client: ClientId) {
         for ServedSnapshot { usage, .. } in &mut self.served {
@@ -220,8 +224,9 @@ impl<S: Storage> SnapshotSender<S> {
         // A pipelined request has no cursor. It continues after the last chunk that was sent.
         if fetch.is_next_chunk() {
             let Some(cursor) = self.next_cursor(from, fetch.slot) else {
-                // The position is unknown. Tell a client so, but not a peer, which would discard
-                // its progress. The peer times out instead, and repeats the request with a cursor.
+                // The cursor is unknown. A client gets `NoSnapshot`. A peer gets no reply, because
+                // `NoSnapshot` could make it discard its progress. The peer times out instead, and
+                // repeats the request with a cursor.
                 if matches!(from, NodeId::Client(_)) {
                     send_no_snapshot(from, none, effects);
                 }
@@ -239,8 +244,8 @@ impl<S: Storage> SnapshotSender<S> {
             .map_err(|error| ProtocolViolation::new(from, format!("the cursor of a snapshot: {error}")))?;
 
         // A state that may have diverged is never sent (S7: learners whose states differ don't
-        // serve). A store with a corrupt table isn't sent to peers, because a peer would repeat the
-        // failing transfer forever.
+        // serve). A store with a corrupt table isn't sent to peers. The transfer would fail at that
+        // table, and the peer would start it over forever.
         let is_corrupt = state.corruption == Some(Corruption::Table);
         let is_unfit = state.suspects_divergence || is_corrupt && matches!(from, NodeId::Learner(_));
         let index = if is_unfit { None } else { self.find_or_take(from, &fetch, state, effects) };
@@ -334,13 +339,15 @@ impl<S: Storage> SnapshotSender<S> {
         }
 
         if let Some(slot) = fetch.slot {
-            // The request continues a transfer. If the cluster is idle, a backup that began at
-            // another learner can continue here, because this learner's state is at the same slot.
+            // The request continues a transfer. A backup may have begun at another learner. It can
+            // continue here if this learner's state is at the slot of that backup, as in an idle
+            // cluster. This learner then takes an identical snapshot.
             let may_take = !is_peer && slot == applied && state.machine.storage().is_collected();
             return if may_take { self.take_snapshot(from, state, effects) } else { self.index_of(slot) };
         }
 
-        // The request begins a transfer, so a client has abandoned any earlier one.
+        // The request begins a transfer. If a client has sent it, that client has abandoned its
+        // earlier transfer, if any.
         if let NodeId::Client(client) = from {
             self.on_client_disconnect(client);
         }
@@ -382,9 +389,9 @@ impl<S: Storage> SnapshotSender<S> {
         }
         info!(slot = %state.machine.applied(), "keeps a snapshot to be fetched");
 
-        // Record the cluster's ID only at cluster versions at which every learner does: a short
-        // form from version 3 on, and the full ID from version 4 on. A transfer may continue at
-        // another learner, so all learners must produce the same snapshot.
+        // A transfer may continue at another learner, so all learners must produce the same
+        // snapshot. So the cluster version determines how the snapshot records the cluster's ID:
+        // the low 32 bits from version 3 on, and also the full ID from version 4 on.
         let (version, mut origin) = (state.machine.cluster_version(), SnapshotOrigin::default());
         origin.cluster = version.and(state.cluster).map(|id| id.0 as u32);
         origin.cluster_id = state.cluster.filter(|_| version >= Some(ClusterVersion::V4));

@@ -16,7 +16,7 @@ use crate::history::{cursor_after, hide_compacted, max_scan_bytes};
 use crate::state::State;
 
 /// A client may ask to omit the keys' previous values, but a scan of the history still has to read
-/// them. So a reply also ends once the omitted values reach this many times its size limit.
+/// them. So a batch also ends once the omitted values add up to this many times its `max_bytes`.
 const MAX_OMITTED_RATIO: u64 = 2;
 
 pub(super) struct EventBatch {
@@ -117,7 +117,7 @@ impl EventBatch {
         }
     }
 
-    /// Removes the keys' previous records from the events, if those records are compacted.
+    /// Removes the keys' previous values from the events at or below the compacted revision.
     pub(super) fn hide_compacted(&mut self, history: &History) {
         self.events.iter_mut().for_each(|event| hide_compacted(event, history));
     }

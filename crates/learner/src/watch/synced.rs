@@ -128,11 +128,15 @@ impl SyncedWatches {
         let key = Bytes::copy_from_slice(key);
         let (whole, mut max_len) = (key.clone(), Some(key.len()));
         let candidates = std::iter::from_fn(move || {
-            // Find the indexed prefixes of the key, longest first. Look up the last entry that
-            // sorts at or before the key's first `length` bytes. If the key starts with that entry,
-            // yield its watches, and continue with shorter prefixes. If not, continue with the
-            // bytes that the entry and the key have in common. Any remaining prefix of the key is
-            // at most that long.
+            // Find the indexed prefixes of the key, longest first. Each step looks up the last
+            // entry that sorts at or before the key's first `length` bytes. If that entry is a
+            // prefix of the key, yield its watches, and continue with shorter prefixes. If not,
+            // continue with the bytes that the entry and the key have in common, because no
+            // remaining prefix is longer.
+            //
+            // For example, take the entries `/`, `/app/` and `/app/a`, and the key `/app/b`. The
+            // first step finds `/app/a`, which shares only `/app/` with the key. The next two steps
+            // find `/app/` and `/`.
             while let Some(length) = max_len {
                 let (prefix, _) = self.by_prefix.range(..=(key.slice(..length), MAX_ID)).next_back()?;
                 let common = prefix.iter().zip(&key).take_while(|(ours, theirs)| ours == theirs).count();

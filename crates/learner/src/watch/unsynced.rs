@@ -7,8 +7,9 @@
 //! scan reads the history in *segments*. Each segment is read once and sorted by key, so that every
 //! watch finds its changes quickly.
 //!
-//! Only the most recent history is read in this way. A watch that is further behind finds its
-//! changes through the history's index instead.
+//! Only the most recent history is read in this way. A watch that is further behind uses the
+//! history's index instead, which finds the changes of some keys without reading those of other
+//! keys.
 
 use std::ops::ControlFlow;
 
@@ -78,8 +79,8 @@ pub(super) fn scan<S: Storage>(
                     },
                 )?;
                 if scanned == after.revision && batch.is_empty() {
-                    // The scan has spent its whole budget on building the history's index. The
-                    // client must ask again.
+                    // One scan may read only `max_scan_bytes`, and this scan has spent them all on
+                    // building missing parts of the history's index. The client must ask again.
                     return Ok(Some(QueryResult::RETRY_AT_ONCE));
                 }
                 (batch, scanned)

@@ -22,8 +22,9 @@ pub(super) fn refusal(why: String) -> rustls::Error {
     CertificateError::Other(OtherError(Arc::new(Mismatch(why)))).into()
 }
 
-/// Converts a TLS error to an I/O error. If the configuration is the cause, the result wraps a
-/// [`Mismatch`].
+/// Converts a TLS error to an I/O error. The result wraps a [`Mismatch`] if either side doesn't
+/// trust the other's CA, if the peer reports that this side's certificate has expired, or if the
+/// peer doesn't speak TLS.
 pub(crate) fn to_io_error(error: &rustls::Error) -> io::Error {
     use AlertDescription::{CertificateExpired, DecryptError, UnknownCA};
     match error {

@@ -42,8 +42,8 @@ pub struct ExternalCertificates {
     /// The file of trusted CAs. Without it, inbound connections need no certificate.
     pub authority: Option<PathBuf>,
     /// The files and directories of the system's CAs. If `authority` is unset, these CAs verify the
-    /// hosts that this process dials, but never an inbound connection. Release 0.1.3 rejects this
-    /// key.
+    /// hosts that this process dials, but never an inbound connection. Release 0.1.3 rejects a file
+    /// that has this field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub system_authorities: Vec<PathBuf>,
     /// The file of a certificate revocation list (CRL).
@@ -60,7 +60,8 @@ pub struct ExternalCertificates {
     /// Whether TLS 1.3 is refused.
     pub refuses_tls13: bool,
     /// Whether to accept an inbound connection as a member's without checking the hosts in its
-    /// certificate (`--peer-skip-client-san-verification`). Release 0.1.2 rejects this key.
+    /// certificate (`--peer-skip-client-san-verification`). Release 0.1.2 rejects a file that has
+    /// this field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub skips_callers_hosts: bool,
 }
@@ -223,7 +224,7 @@ impl ExternalCertificates {
         let refuse = |why: String| CredentialsError::new(&self.identity[0], why);
         let (provider, versions) = self.algorithms().map_err(refuse)?;
 
-        // A source has no name only if it is the certificate that a gateway presents to etcd
+        // `Source::name` is `None` only for the certificate that a gateway presents to etcd
         // clients.
         let is_gateway = source.name.is_none();
         let trust = match &self.authority {
@@ -248,8 +249,8 @@ impl ExternalCertificates {
         let (clients, by_host) = trust.clone().map(|trust| self.verifiers(trust)).transpose()?.unzip();
         let verifier = match clients {
             Some(clients) if self.authority.is_some() => clients,
-            // Anybody can get a certificate from one of the system's CAs, so they can't
-            // authenticate inbound connections.
+            // Anybody can get a certificate from one of the system's CAs, so those CAs must not be
+            // used to authenticate inbound connections.
             Some(_) | None => WebPkiClientVerifier::no_client_auth(),
         };
 

@@ -96,8 +96,8 @@ fn seconds(time: &AnyRef<'_>) -> Option<u64> {
 }
 
 /// Whether an arc (one of the dot-separated numbers) of this object identifier exceeds Go's limit
-/// of 31 bits. Each byte encodes seven bits, so the largest allowed arc has five bytes and begins
-/// with 0x87.
+/// of 31 bits. Each byte holds seven bits of the arc, and its top bit is set if more bytes follow.
+/// So 31 bits take five bytes, and the first of those holds only three bits: it is at most 0x87.
 fn has_large_arc(id: &[u8]) -> bool {
     id.split_inclusive(|byte| *byte < 0x80).any(|arc| (arc.len(), arc[0]) > (5, 0x87))
 }

@@ -60,8 +60,9 @@ impl ClientIdentity {
     }
 }
 
-/// Whether a verified chain comes from a CA that Synod created. That is so in either of two cases:
+/// Whether a verified chain comes from a CA that Synod created. That is so in any of these cases:
 ///
+/// - `gateway_tls` isn't set, so the handshake has verified the chain against the cluster's CA.
 /// - The cluster's own CA has issued the chain.
 /// - The chain has the same issuer as the gateway's certificate, and Synod generated that
 ///   certificate, as its DNS name shows.

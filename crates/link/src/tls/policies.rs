@@ -2,10 +2,11 @@
 //! `crypto/x509` does since Go 1.24. Synod must accept the same certificates as etcd, which uses
 //! that library.
 //!
-//! etcd requires no particular policy, but a CA may require that there is one. So the only question
-//! is whether any policy stays valid all the way down to the leaf certificate. For that, it is
-//! enough to keep the deepest level of the RFC's policy tree. The policies and constraints of the
-//! trusted CA itself are ignored.
+//! etcd doesn't ask for any particular policy. But a CA can demand that the chain below it has at
+//! least one valid policy (`requireExplicitPolicy`). So the only question is whether any policy
+//! stays valid all the way down to the leaf certificate. For that, it is enough to keep the deepest
+//! level of the RFC's policy tree. The policies and constraints of the trusted CA itself are
+//! ignored.
 
 use std::collections::BTreeSet;
 

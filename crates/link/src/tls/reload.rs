@@ -1,8 +1,8 @@
 //! Hot reload of certificates, so that rotating them needs no restart or signal.
 //!
 //! Files that have changed in any way are read again. While the new files are unusable, the last
-//! good credentials stay in effect. A connection is closed when the peer's CA is removed from
-//! `ca.pem`.
+//! good credentials stay in effect. An open connection is closed if the new files reject its peer,
+//! for example because the peer's CA was removed or its certificate was revoked.
 //!
 //! In etcd mode, members may use *external* certificates, which an operator made for etcd. Their
 //! CAs are in a *peer trust file*. etcd reads that file only at startup, so a playbook written for
@@ -102,9 +102,9 @@ impl Source {
             .map_err(CredentialsError::external);
         }
 
-        // A gateway's clients need no certificate, but only if the gateway has never had a CA file.
-        // If a CA file disappears, verification stays on, because the file may be in the middle of
-        // being replaced.
+        // If a gateway's own TLS directory has no CA file, its clients need no certificate. But
+        // once this process has loaded a CA file from there, verification stays on even if the file
+        // disappears. The file may be in the middle of being replaced.
         let authority = self.file.with_file_name(CA_FILE);
         let was_anonymous = self.name.is_none()
             && known.is_none_or(|known| !known.credentials.verifier.client_auth_mandatory());
@@ -134,9 +134,9 @@ impl Source {
             return external.load(self.clone(), None);
         }
 
-        // Find the CAs that are in effect. Take them from whichever role of this member loaded the
-        // files most recently, because this role may be starting just now, while a trust file is
-        // deferred.
+        // Find the CAs that are in effect. All roles of a server (acceptor, proposer and learner)
+        // share one TLS directory, so take the CAs from the role that loaded it most recently. A
+        // role that starts while a trust file is deferred has no earlier CAs of its own.
         let directory = self.directory();
         let roles = all.iter().filter(|(source, _)| source.directory() == directory && !source.is_client());
         let newest = roles.map(|(_, loaded)| loaded).max_by_key(|loaded| loaded.loaded_at);

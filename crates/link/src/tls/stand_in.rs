@@ -28,8 +28,8 @@ use super::der::{EXTENSIONS_TAG, VERSION_3, VERSION_TAG, encode};
 use super::fields::Fields;
 use super::names::Constraints;
 
-/// The extensions that are copied to a stand-in. Content that Go would ignore is left out of the
-/// copy.
+/// The extensions that are copied to a stand-in. Two things are left out, because Go ignores them:
+/// an empty extended key usage, and the kinds of name constraints that Go doesn't enforce.
 const KEPT: [ObjectIdentifier; 4] = [
     rfc5280::ID_CE_EXT_KEY_USAGE,
     rfc5280::ID_CE_SUBJECT_ALT_NAME,

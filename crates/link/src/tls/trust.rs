@@ -92,8 +92,8 @@ impl Trust {
     ) -> Option<Trust> {
         let parse = |one: CertificateDer<'static>| {
             // If a CA has no stand-in because it is malformed, keep it as long as webpki can read
-            // it. A certificate from that CA is then refused because its CA is malformed, and not
-            // because its CA is unknown.
+            // it. A certificate from that CA is refused either way. But the error then says that
+            // the CA is malformed, instead of saying that it is unknown.
             let readable = StandIn::new(&one, 0).map_or_else(|| one.clone(), |stand_in| stand_in.der);
             let anchor = anchor_from_trusted_cert(&readable).ok()?.to_owned();
             Some((anchor, one))

@@ -32,7 +32,8 @@ pub(super) fn write(directory: &Path, trust: &Trust) -> io::Result<()> {
         return Ok(());
     }
 
-    // Overwrite the file in place, instead of renaming a new file over it. On a full disk, a new
-    // file could fail to be written, and the old copy would keep listing a CA that was removed.
+    // Overwrite the file in place, which erases the old copy even if the write then fails. Renaming
+    // a new file over it would be worse on a full disk: the new file couldn't be written, and the
+    // old copy would keep listing a CA that was removed.
     fs::write(path, bytes)
 }

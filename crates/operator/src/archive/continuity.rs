@@ -8,10 +8,11 @@
 //! and revision numbers for new writes. So matching numbers don't prove that a page continues the
 //! archive. The content must be compared too.
 //!
-//! It is enough to compare the archive's last entry with the cluster's, as in Raft's log matching.
-//! An entry includes the time of its slot in microseconds, which a second history won't repeat. A
-//! revert breaks all connections, so the comparison is repeated after each new connection. If the
-//! archive or the learners lack that entry, the keys, leases and users are compared instead.
+//! It is enough to compare the archive's last entry with the cluster's entry at the same position,
+//! as in Raft's log matching. An entry includes the time of its slot in microseconds, which a
+//! second history won't repeat. A revert breaks all connections, so the comparison is repeated
+//! after each new connection. If the archive has no such entry, or the learners have discarded it,
+//! the keys, leases, users and roles are compared instead.
 
 use std::path::PathBuf;
 
@@ -148,9 +149,9 @@ impl<'a> Continuity<'a> {
 
     /// Compares the archive's last state with the cluster's.
     ///
-    /// The keys are compared at the archive's last revision. The cluster can't serve older leases,
-    /// users and roles. So the archive's copy of those is first brought up to date, by replaying
-    /// the cluster's later pages.
+    /// The keys are compared at the archive's last revision. But the cluster can serve only its
+    /// current leases, users and roles. So the archive's copy of those is first brought up to date,
+    /// by replaying the cluster's later pages.
     async fn check_state(&self, learners: &mut Source) -> Result<(), ArchiveError> {
         let Some(replay) = self.check_keys().await? else { return Ok(()) };
         let state = async {
@@ -191,9 +192,10 @@ impl<'a> Continuity<'a> {
             Ok(None) => Err(self.refuse(&Difference::Keys)),
             Err(CompareError::Archive(ArchiveError::NoBase)) => Ok(None),
             Err(CompareError::Cluster(error)) => Err(error.into()),
-            // Keep archiving without the comparison. That is harmless, because no restore can
-            // replay past the unreadable part. Stopping would block the next base, which is added
-            // only after the changes before it are archived.
+            // A part of the archive is unreadable. Keep archiving without the comparison. That is
+            // harmless, because no restore can replay past that part and reach the new changes.
+            // Stopping would be worse. The archive needs a new base, and a base is added only after
+            // the changes before it are archived.
             Err(error @ (CompareError::Archive(_) | CompareError::Base(_))) => {
                 (self.archiver.report)(&format!("can't compare the archive's end with the cluster: {error}"));
                 Ok(None)
