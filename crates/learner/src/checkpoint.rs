@@ -8,9 +8,9 @@
 //! slots: it reports them to the leader as synced, so that acceptors may discard them. Releasing a
 //! slot earlier could lose acknowledged writes (safety rules S8 and S11).
 //!
-//! A *timed* checkpoint is a periodic one. It saves the changes of a quiet cluster, so that they
-//! survive the loss of the acceptors' disks. It releases no slots. So the acceptors keep their log,
-//! and the changes also survive the loss of the learners' disks.
+//! A *timed* checkpoint is a periodic one. It saves the changes of a quiet cluster, but releases no
+//! slots. Those changes are then stored twice: in the learners' checkpoints and in the acceptors'
+//! log. So they survive the loss of either set of disks.
 
 use synod_protocol::message::Chosen;
 use synod_protocol::role::{Delay, NamedTimer};
@@ -39,8 +39,8 @@ pub struct Checkpoint<T> {
     pub image: StateSnapshot<T>,
     /// The cluster whose log produced the state.
     pub cluster: ClusterId,
-    /// Whether the checkpoint must be written in full, because it can't build on the previous one.
-    /// For example, a peer's snapshot may have replaced the state since then.
+    /// Whether the state is unrelated to the previous checkpoint, for example because a peer's
+    /// snapshot has replaced it. The checkpoint must then be written in full.
     pub is_other: bool,
 }
 
@@ -185,7 +185,8 @@ impl Checkpoints {
     }
 
     /// Records the acceptors' free space, and any request for a checkpoint, from the leader's
-    /// message. A later message without the request doesn't withdraw it.
+    /// message. A later message without the request doesn't withdraw it. A request is ignored while
+    /// the learner waits to retry after a full disk, or if it is idle and has no slots to release.
     pub(crate) fn on_acceptor_free_bytes(&mut self, chosen: &Chosen) {
         self.acceptor_free_bytes = chosen.room_bytes;
         self.acceptors_are_full = chosen.acceptors_are_full();
@@ -215,9 +216,10 @@ impl Checkpoints {
     }
 
     /// Records that the cluster version rises at `slot`, which makes a checkpoint due. That
-    /// checkpoint is in the new format, so older releases then refuse to open the directory. A new
-    /// cluster skips the checkpoint, because it has no data to protect. `revision` is the state's
-    /// current revision.
+    /// checkpoint is in the new format, so older releases then refuse to open the directory.
+    ///
+    /// `revision` is the state's current revision. If it is zero and no checkpoint has ever begun,
+    /// the cluster is new. It has no data to protect from older releases, so no checkpoint is due.
     pub(crate) fn on_upgrade(&mut self, slot: Slot, revision: Revision) {
         if revision > Revision::ZERO || self.synced > Slot::ZERO || self.stage != Stage::Idle {
             self.upgraded_at = slot;
@@ -241,8 +243,10 @@ impl Checkpoints {
         state: &mut State<S>,
     ) -> Option<Checkpoint<S::Snapshot>> {
         if let Some(corruption) = state.corruption {
-            // Write only essential checkpoints while a file is corrupt. Each checkpoint brings the
-            // disk engine closer to merging its tables, and a corrupt table must not be merged.
+            // While a file is corrupt, write a checkpoint only to repair that file, to retry after
+            // a full disk, or because the storage asks for one. Each checkpoint brings the disk
+            // engine closer to merging its tables, and a merge that reads a corrupt block stops the
+            // process.
             let is_due =
                 self.repairs(corruption) || self.is_disk_full() || state.machine.storage().wants_checkpoint();
             return if is_due { self.begin(state) } else { None };
@@ -299,7 +303,9 @@ impl Checkpoints {
     }
 
     /// Whether a checkpoint can begin, and has something to do: it would save new slots or an
-    /// installed snapshot, or replace a corrupt file.
+    /// installed snapshot, or replace a corrupt file. No checkpoint can begin during another one,
+    /// during the pause after a full disk, while divergence is suspected, or while the keys of a
+    /// large range delete are still being removed.
     pub(crate) fn may_begin<S: Storage>(&self, state: &State<S>) -> bool {
         let is_repair = self.is_unsaved || state.corruption == Some(Corruption::Rewritable);
         // A state that may have diverged must not overwrite a correct checkpoint.
@@ -324,8 +330,9 @@ impl Checkpoints {
     /// The rate rises if the checkpoint falls behind the writes. It stays at the base rate until
     /// `interval_bytes` of new slots have been applied, which makes the next checkpoint due. From
     /// then on it is proportional to the new slots' bytes, in steps of a quarter: twice the base
-    /// rate at twice `interval_bytes`, and so on. So the log that acceptors must keep during a
-    /// checkpoint grows only with the square root of the state's size.
+    /// rate at twice `interval_bytes`, and so on. Under steady writes, the rate thus keeps rising,
+    /// and a state of four times the size takes only about twice as long to save. That limits the
+    /// log that acceptors must keep meanwhile.
     ///
     /// An urgent checkpoint gets a much higher rate. A checkpoint is urgent if the leader waits for
     /// it. It is also urgent if it saves a peer's snapshot or repairs corruption, because the

@@ -58,8 +58,8 @@ pub fn open(setup: Setup, data_dir: &Path, engine: Engine) -> Result<Service, Fa
     open_engine(setup, data_dir, engine, &quarantined_checkpoints(data_dir))
 }
 
-/// Implements `open`. `known` names the corrupt checkpoints that were quarantined before this call.
-/// Only newly quarantined ones are reported.
+/// Does the work of `open`. `known` names the corrupt checkpoints that were already quarantined
+/// (renamed, so that they aren't loaded) before this call. Those aren't reported again.
 fn open_engine(
     setup: Setup,
     data_dir: &Path,
@@ -116,9 +116,10 @@ fn open_engine(
     ))
 }
 
-/// Returns a function that converts the memory engine's checkpoints to the disk engine's store. The
-/// function is needed if the learner closes, to move to the disk engine, before its background
-/// conversion has finished.
+/// Returns a function that converts the memory engine's checkpoints to the disk engine's store. A
+/// learner that moves to the disk engine normally converts them in the background, and then closes
+/// and reopens. The function is needed if the learner has to close before that conversion has
+/// finished.
 fn deferred_conversion(
     setup: Setup,
     data_dir: PathBuf,

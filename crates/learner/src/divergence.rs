@@ -14,7 +14,8 @@
 //!    differs.
 //! 2. A majority differs from this learner. It halts, and reports the slot.
 //! 3. There is no majority, as with only two learners. The suspicion remains, even across restarts,
-//!    until another learner answers or the operator declares one state correct.
+//!    until another learner answers or the operator declares one state correct. Learners that
+//!    differ from the declared state then halt.
 //!
 //! Observers compare their states too, but don't count towards any majority.
 
@@ -58,7 +59,8 @@ pub(crate) struct DivergenceDetector {
     /// The hash chains of the applied slots.
     chains: HashChains,
     comparisons: Comparisons,
-    /// Ticks since this state was found to differ.
+    /// The number of ticks for which the verdict hasn't been `Consistent`. It restarts at zero when
+    /// the operator declares this learner's state wrong.
     search_ticks: u64,
     /// The differences that were already logged, so that each is logged only once.
     logged: Vec<(LearnerId, PeerComparison)>,

@@ -154,8 +154,8 @@ impl LocalHistory {
         self.history.keep_for_lists(oldest);
     }
 
-    /// Checks whether the history store is still too far behind with its writes. The learner has
-    /// paused for `waited_ms` since the last check. Returns whether it must keep waiting.
+    /// Returns whether the apply loop must keep waiting, because too much of the history is still
+    /// unwritten. `waited_ms` is the time for which the loop has waited since the last call.
     pub(crate) fn wait_for_store(&mut self, waited_ms: u64) -> bool {
         self.history.poll_store(waited_ms);
         self.history.is_congested()

@@ -151,8 +151,9 @@ impl<S: Storage> Learner<S> {
         }
     }
 
-    /// Whether a restart would lose nothing that clients have seen: this learner has caught up
-    /// since its last crash, and its last checkpoint holds every applied slot.
+    /// Whether a restart would lose nothing that clients have seen. The last checkpoint must hold
+    /// every applied slot. The learner must also have caught up since its last crash, because
+    /// clients may have seen later slots before that crash.
     pub fn is_saved(&self) -> bool {
         self.quorum_reads.is_caught_up() && self.checkpoints.synced() == self.state.machine.applied()
     }
@@ -210,7 +211,7 @@ impl<S: Storage> Learner<S> {
         self.checkpoints.is_writing()
     }
 
-    /// Makes the rate limit of a new learner's snapshot transfer depend on the write load, so that
+    /// Makes a new learner pause its download of the state only while clients are writing, so that
     /// it joins a quiet cluster at full speed.
     #[doc(hidden)]
     pub fn join_by_load(&mut self) {

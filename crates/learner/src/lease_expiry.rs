@@ -10,13 +10,13 @@
 //! learner's clock that runs up to a sixteenth too fast.
 //!
 //! Clients can't renew leases while no leader accepts commands, so that time doesn't count. If it
-//! lasts long, it is an [`Outage`], after which every lease has its full time to live again. A
-//! quick change of leaders is not an outage, and neither is a delay that slow disks explain. Those
-//! may be frequent, and would then keep the leases of dead clients alive forever.
+//! lasts long, it is an [`Outage`], which resets the age of every lease to zero. A quick change of
+//! leaders is not an outage, and neither is a delay that slow disks explain. Such events may be
+//! frequent. If each of them reset the ages, the leases of dead clients would never expire.
 //!
 //! A learner that was restarted, paused or partitioned has missed ticks during which leases could
-//! be renewed. It adopts the ages that its peers have counted (see [`Ages`]). So an outage extends
-//! a lease only if all learners see that outage.
+//! be renewed. It adopts the ages that its peers have counted, if they are higher than its own (see
+//! [`Ages`]). So an outage has a lasting effect only if all learners have reset their ages.
 
 use synod_protocol::command::Command;
 use synod_protocol::metamorphic::Cap;
@@ -143,8 +143,9 @@ impl LeaseExpiry {
     ) {
         let has_ages = !self.ages.is_empty();
         match control {
-            // Reply only if a leader accepts renewals and no outage is about to be detected. An
-            // outage resets the ages, so the peer would adopt ages that are too high.
+            // Reply only if a leader accepts renewals and no outage is about to be detected.
+            // Otherwise this learner may soon reset its ages, while the peer would keep the old,
+            // higher ones.
             Control::AskLeaseAges(request)
                 if has_ages && self.outage.is_over(state.leader().is_some()) && !self.outage.is_pending() =>
             {
@@ -153,8 +154,9 @@ impl LeaseExpiry {
             Control::LeaseAges(request, marks)
                 if request == self.request_id(state) && state.rosters.now.contains(from) =>
             {
-                // If this learner has counted nothing yet, restart its timer. That loses nothing,
-                // and `merge` then needn't deduct a tick from the peer's ages.
+                // If this learner has counted nothing yet, it can restart its timer without
+                // delaying any expiry. The next tick is then a whole tick away, so `merge` needn't
+                // deduct one from the peer's ages.
                 self.ages.merge(&marks, !has_ages);
                 if !has_ages {
                     self.set_timer(effects);
@@ -210,9 +212,9 @@ impl Outage {
     fn tick_counts(&mut self, has_leader: bool, disk_delay_ms: u64, ages: &mut Ages) -> bool {
         let counts = self.is_over(has_leader);
 
-        // Slow disks can explain a pause of twice their delay, because an election waits for the
-        // acceptors' disks twice. While the pause lasts, assume the maximum delay, because
-        // acceptors report a slow sync only after it has finished.
+        // Allow extra time for slow disks: twice their delay, because an election waits for the
+        // acceptors' disks twice. Acceptors report a slow sync only after it has finished. So use
+        // the reported delay once a leader is back, and the maximum delay until then.
         let explained_ms = 2 * if counts { disk_delay_ms } else { MAX_DISK_DELAY.as_millis() as u64 };
         let is_outage = u64::from(self.missed_ticks) >= u64::from(OUTAGE_TICKS) + explained_ms / TICK_MS;
         self.missed_ticks = if counts { 0 } else { self.missed_ticks.saturating_add(1) };
@@ -302,8 +304,8 @@ impl Ages {
         self.marks
             .extend(marks.iter().filter_map(|(slot, ticks)| Some((*slot, ticks.checked_sub(discount)?))));
 
-        // Going from the highest slot down, keep a mark only if it has more ticks than the marks
-        // before it. Otherwise those marks already imply it.
+        // Keep a mark only if it has more ticks than every mark with a higher slot. For example,
+        // `(20, 5)` already implies `(10, 4)`.
         self.marks.sort_unstable_by(|one, other| other.cmp(one));
         self.marks.dedup_by(|(_, ticks), (_, kept)| ticks <= kept);
         self.marks.reverse();

@@ -32,8 +32,8 @@ pub(crate) use results::DeleteResults;
 /// The most bytes of later changes that may wait in memory for a collection. Beyond this limit, the
 /// apply loop stalls (I14).
 ///
-/// Writes slow down earlier, based on the size of the slots applied during the collection. They are
-/// rate-limited once those slots amount to a sixth of this limit, and stop at half of it.
+/// Writes slow down before that. They are rate-limited once the slots applied during the collection
+/// total a sixth of this limit (8 MiB), and stop at half of it (24 MiB).
 pub(crate) const MAX_DEFERRED_BYTES: Cap<u64> = Cap::size(48 << 20, 1..=12_000);
 /// Milliseconds between two collection ticks.
 const TICK_MS: u64 = 1;
@@ -80,9 +80,9 @@ impl TombstoneCollector {
         }
     }
 
-    /// Lifts the rate limit that applies while the storage is short of memory. Its purpose is to
-    /// gain time until a checkpoint is durable. If the disk is too full for a checkpoint, the limit
-    /// would only hide that the storage is filling up.
+    /// Called when the disk is too full for a checkpoint. Lifts the rate limit that applies while
+    /// the storage is short of memory. That limit exists to gain time until a checkpoint is
+    /// durable. Without a checkpoint, it would only conceal that the storage is filling up.
     pub(crate) fn on_disk_full(&mut self) {
         self.burst_bytes = 0;
     }
@@ -165,8 +165,9 @@ impl TombstoneCollector {
         std::mem::take(&mut self.deferred_fetches)
     }
 
-    /// Allows more slots to be applied, under both rate limits. Each tick grants a small share of
-    /// the memory that is left, so that writers slow down gradually instead of stopping.
+    /// Allows more slots to be applied. There are two rate limits: one while the storage is short
+    /// of memory, and one during a collection. For each, a tick grants a small share of the memory
+    /// that is left, so that writers slow down gradually instead of stopping.
     ///
     /// During a collection, slots may total only half of `MAX_DEFERRED_BYTES`. A slot's changes
     /// take about twice the slot's size, because they contain both the new and the old values.
@@ -178,9 +179,9 @@ impl TombstoneCollector {
         }
     }
 
-    /// Bytes of keys to collect in the next part. Parts start smaller while clients are writing, so
-    /// that they delay those clients less. They grow with the changes that wait in memory, because
-    /// those changes and the next checkpoint need the collection to end.
+    /// Bytes of keys to collect in the next part. A part is smaller while clients are writing, so
+    /// that it delays them less. It is larger the more changes wait in memory, because those
+    /// changes and the next checkpoint need the collection to end.
     fn part_bytes(&mut self, chunk_bytes: u64, deferred_bytes: u64) -> u64 {
         let min_bytes = chunk_bytes / if std::mem::take(&mut self.has_applied) { 8 } else { 2 };
         min_bytes + self.applied_bytes.max(deferred_bytes / 2) / 16

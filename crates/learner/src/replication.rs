@@ -164,8 +164,9 @@ impl Replication {
         }
     }
 
-    /// Measures the lag, `elapsed_ms` after the previous measurement. Returns it as the handicap of
-    /// a leader that could reach only this learner.
+    /// Measures the lag, `elapsed_ms` after the previous measurement. The result is a handicap,
+    /// because proposers use it to judge their fitness to lead: `LearnerBehind` if this learner is
+    /// catching up, and `NoLearner` if it is stuck.
     pub(crate) fn measure_lag<S: Storage>(
         &mut self,
         elapsed_ms: u64,
@@ -304,9 +305,9 @@ impl Replication {
                 if slots > 0 || first != next {
                     return;
                 }
-                // If this learner is stuck, treat even a peer's lack of the slot as a sign of log
-                // truncation. The acceptors that still have the slot may be permanently
-                // unreachable.
+                // Normally, only an acceptor's floor is evidence of log truncation. If this learner
+                // has made no progress for a while (`NoLearner`), accept a peer's floor too. The
+                // acceptors that still have the slot may be permanently unreachable.
                 if floor > next && self.lag.handicap() == Handicap::NoLearner {
                     self.catch_up.suspect_truncation(source, floor);
                 }
@@ -358,8 +359,9 @@ impl Replication {
         }
     }
 
-    /// Sends pipelined Fetches until the pipeline is full. If a new learner's rate limit applies,
-    /// its pause begins when a request is sent, and overlaps with the arrival of the reply.
+    /// Sends pipelined Fetches until the pipeline is full. A new learner may be rate-limited, and
+    /// then pauses after each Fetch. Here the pause begins when the request is sent, so that it
+    /// overlaps with the arrival of the reply.
     fn fetch_ahead<S: Storage>(
         &mut self,
         receiver: &mut SnapshotReceiver<S>,

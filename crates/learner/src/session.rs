@@ -100,8 +100,7 @@ impl Sessions {
         }
         effects.send(from, ToClient::Attached { session: Some(session), state: attach_state });
 
-        // The session window limits how many commands a client may have pending, so ignore any
-        // excess.
+        // A session may have at most `session_window` unanswered commands, so ignore any excess.
         pending.truncate(usize::try_from(state.config.limits.session_window).unwrap_or(usize::MAX));
         self.receipts.resend(from, session, &pending, effects);
         for reply in state.machine.cached_replies(session, &pending) {

@@ -1,6 +1,7 @@
 //! Snapshot transfer: how a learner gets the whole state from a peer when log truncation has
 //! removed the slots that it needs, as with Raft's InstallSnapshot. A snapshot is the complete
-//! state at one slot. Clients that make a backup fetch a snapshot in the same way.
+//! state at one slot. A learner also fetches a snapshot to replace a corrupt store, and a client
+//! fetches one to make a backup.
 //!
 //! The [receiver] requests the snapshot in chunks. If it is a new learner, a [rate
 //! limit](rate_limit) applies. The [sender] keeps the snapshot until the transfer ends. It also

@@ -1,10 +1,12 @@
-//! The callbacks that the state machine makes while it applies one slot. They do these things:
+//! The callbacks that the state machine makes while it applies one slot. Their main tasks are
+//! these:
 //!
 //! - Record the slot's changes in the history.
 //! - Track range tombstones, with which a large delete hides its keys until they are removed.
-//! - Charge the work of transactions to their tenants.
+//! - Charge the work of transactions to their tenants, and reserve memory for their results.
 //! - Collect what this learner's clients wait for: the results of transactions, and receipts. A
 //!   receipt has the extra details that a gateway needs for an etcd response, such as the revision.
+//! - Count the expired leases.
 //!
 //! None of this is replicated state, so it may differ between learners without violating S7 (all
 //! learners have the same state).

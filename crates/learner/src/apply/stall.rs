@@ -30,8 +30,9 @@ pub enum Stall {
     /// The storage holds too many changes in memory that no checkpoint has saved (I14). The stall
     /// ends when a checkpoint is durable.
     StorageFull,
-    /// Too many changes wait in memory behind a large range delete (I14). They can't enter the
-    /// history until all keys of that delete have entered it, which also ends the stall.
+    /// Too many changes wait in memory behind a large range delete (I14). The history records
+    /// changes in order, so it must first record the deletion of each key in that range. The stall
+    /// ends when it has done so.
     HistoryBacklog,
     /// The state was written by an old release that didn't record which user owns each lease.
     /// Applying the next slot without the owners could make the state diverge (S7). The stall ends

@@ -37,9 +37,10 @@ const NICE: i32 = 5;
 /// batches of events. On an idle learner, that takes a few seconds.
 const STORAGE_RETRY_BATCHES: u32 = 256;
 
-/// The time between two *reviews*. In a review, the engine runs its postponed merges if little was
-/// written since the last review. The interval is long enough to include a periodic checkpoint, so
-/// any recent writes have reached the engine.
+/// The time between two *reviews*. The disk engine postpones some merges of its tables. In a
+/// review, it runs them if little was written since the last review. Writes reach the engine only
+/// through checkpoints, so this interval is longer than the one between periodic checkpoints.
+/// Otherwise a busy store could look idle.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(12);
 
 /// Creates a second, empty storage, into which a peer's snapshot can be loaded. Returns `None` if

@@ -23,8 +23,10 @@ pub(super) struct Defragmenter {
     /// it had enough free space.
     merging: Option<(Slot, Receiver<bool>)>,
     /// The slot of an attempt that failed for lack of free space. It is reset once the failure has
-    /// been reported to a client. If that client didn't start the attempt, it recognizes the
-    /// failure as old, because it never got `Running`. It then repeats its request.
+    /// been reported to a client.
+    ///
+    /// If the attempt's own client has left, a later client may get that report. Such a client has
+    /// never seen `Running`, so it knows that the failure is old, and repeats its request.
     failed: Slot,
 }
 

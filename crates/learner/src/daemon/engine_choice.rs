@@ -28,8 +28,8 @@ struct Threshold {
     spread: u64,
 }
 
-/// A state below this size never moves, however much memory the process uses. The disk engine would
-/// need just as much memory as such a small state.
+/// A state below this size never moves, however much memory the process uses. Moving it would save
+/// nothing, because the disk engine itself needs about that much memory.
 const WORTH_MOVING: Threshold = Threshold { first: 10, spread: 0 };
 /// A state of this size moves. The threshold is below half, because the state's memory may double
 /// if keys are overwritten during a checkpoint.
@@ -40,7 +40,7 @@ const HIGH_USE: Threshold = Threshold { first: 70, spread: 15 };
 /// learner keeps running.
 const TIGHT_USE: Threshold = Threshold { first: 82, spread: 6 };
 /// If the whole process needs this much memory, the learner can't continue with the memory engine.
-/// It then moves even at a cluster version that still allows a downgrade.
+/// It then moves even though that complicates a downgrade (see `Obstacle::WayBack`).
 const FINAL_USE: Threshold = Threshold { first: 90, spread: 9 };
 /// The percentage of the free memory that the loaded checkpoints may fill at startup.
 const LOADED_PERCENT: u64 = 85;
@@ -89,8 +89,8 @@ pub(super) enum Choice {
 pub(super) enum Obstacle {
     NamedEngine,
     Disk,
-    /// The cluster may still be downgraded to an earlier release. Converting the directory would
-    /// keep that release from starting as it did before.
+    /// The cluster version is below 6, so the operator may still downgrade to release 0.1.3. That
+    /// release would start on a converted directory only if it were given `--engine disk`.
     WayBack,
 }
 
@@ -100,8 +100,8 @@ pub(super) fn choose(facts: Facts) -> Choice {
         bytes >= facts.limit_bytes / 1_000 * per_mille
     };
 
-    // A snapshot that is being fetched will replace the state. So both take memory at present, but
-    // only one of them will last.
+    // A snapshot that is being fetched will replace the state. Until then, both take memory.
+    // Afterwards, only one of them remains.
     let lasting_bytes = facts.state_bytes.max(facts.fetched_bytes);
     let present_bytes = facts.state_bytes + facts.fetched_bytes;
     let needed_bytes = facts.used_bytes.max(present_bytes) + facts.keys * BURST_BYTES_PER_KEY;

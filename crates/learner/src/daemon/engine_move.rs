@@ -27,16 +27,16 @@ use super::checkpoint_thread::CheckpointThread;
 use super::engine_choice::{Choice, Engine, Facts, Obstacle, choose};
 use crate::learner::Learner;
 
-/// Memory use is measured whenever the learner has received another 1/1024 of its memory limit, as
-/// slots or as snapshot chunks. That is often enough even for tiny keys, which take ten times their
-/// size in memory: the use then grows by only one percent between two measurements.
+/// Memory use is measured whenever the received slots and snapshot chunks amount to another 1/1024
+/// of the memory limit. That is often enough even for tiny keys, which take ten times their size in
+/// memory. Between two measurements, the use then grows by 10/1024 of the limit, or about 1%.
 const MEASURE_DIVISOR: u64 = 1_024;
 /// The conversion's cache takes at most the memory limit divided by this number. The cache must be
 /// small, because the memory engine still holds all keys.
 const CACHE_DIVISOR: u64 = 32;
-/// The number of ticks until the free disk space is checked again, and until a failed move is
-/// retried. A tick is about a second.
+/// The number of ticks until the free disk space is checked again. A tick is about a second.
 const DISK_CHECK_TICKS: u32 = 3;
+/// The number of ticks until a failed move is retried.
 const RETRY_TICKS: u32 = 30;
 
 enum Stage {
@@ -127,7 +127,8 @@ impl EngineMove {
         checkpoints: &mut CheckpointThread<S>,
         gauge: &MemoryGauge,
     ) -> Result<(), String> {
-        // Both counters are reset from time to time, which only causes an early measurement.
+        // This sum drops when a checkpoint begins or a snapshot transfer ends. That is harmless: at
+        // worst, it causes an early measurement.
         let arrived_bytes = learner.checkpoints.since_bytes() + learner.snapshot_receiver.fetched_bytes();
         if arrived_bytes.abs_diff(self.measured_at_bytes) >= self.measure_after_bytes {
             self.measured_at_bytes = arrived_bytes;

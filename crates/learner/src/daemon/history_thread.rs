@@ -75,8 +75,9 @@ impl HistoryThread {
                     info!("writes its history again");
                 }
 
-                // An error can be ignored here: the sync before the next checkpoint tries again and
-                // logs it.
+                // Sync the new data in small steps, so that the next checkpoint needn't flush all
+                // of it at once. An error can be ignored, because the sync before that checkpoint
+                // tries again and logs it.
                 let _tried = written.write_back(now_s());
 
                 let older = written.write_older(now_s());
@@ -98,7 +99,8 @@ impl HistoryThread {
         move || files.strong_count() == 0
     }
 
-    /// Passes the cluster version to the history files, because it determines the format of pages.
+    /// Passes the cluster version to the history files, because it determines the format in which
+    /// they are written.
     #[inline]
     pub(crate) fn after_batch<S: Storage>(&self, learner: &Learner<S>) {
         self.0.set_cluster_version(learner.machine().cluster_version());

@@ -26,7 +26,8 @@ pub(crate) fn cluster_version(directory: &Path, version_file: &str) -> Option<Cl
 ///
 /// - The release of cluster version 1 writes one line. So do the offline tools.
 /// - The release of cluster version 2 writes two lines.
-/// - Later releases write three lines.
+/// - Later releases write three lines. They record the cluster version in `version_file`, so
+///   nothing is inferred for them.
 ///
 /// The lock file isn't synced, so it may also be empty or missing.
 fn infer(names: &[String], lock_lines: usize, version_file: &str) -> Option<ClusterVersion> {

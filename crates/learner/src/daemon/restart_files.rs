@@ -4,7 +4,8 @@
 //!   the same cluster, even if it has no checkpoint yet (S13: a process stays with its cluster).
 //!   The roster lets it find that cluster, even if all addresses in its cluster file are outdated.
 //! - `stopped-cleanly` is a marker of a clean shutdown. It holds the slot at which the learner
-//!   stopped with everything saved.
+//!   stopped with everything saved. Without it, the learner assumes a crash, and delays the
+//!   gateways' stale reads until it has caught up.
 //!
 //! A learner works without either file, so a failure to write one is only logged.
 

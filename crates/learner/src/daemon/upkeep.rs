@@ -1,5 +1,6 @@
-//! The maintenance that a learner's event loop performs between two batches of events: it starts
-//! and finishes checkpoints, monitors the memory, and repairs corrupt files.
+//! The maintenance that a learner's event loop performs between two batches of events. It starts
+//! and finishes checkpoints, repairs corrupt files, and advances a defragmentation. It also
+//! monitors the memory, and moves the learner to the disk engine if memory runs short.
 
 use synod_console::memory::{MemoryGauge, Usage};
 use synod_daemon::Maintenance;
@@ -121,8 +122,8 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
     }
 
     fn defragment(&mut self, learner: &Learner<S>, slot: Slot) -> Defragmentation {
-        // Only the memory engine has an `engine_move`. That engine needs no defragmentation,
-        // because its reported size counts only live records.
+        // Only the memory engine has an `engine_move`. Defragmentation wouldn't shrink the database
+        // size that this engine reports, because that size counts only live records.
         if self.engine_move.is_some() {
             return Defragmentation::Done;
         }

@@ -39,7 +39,8 @@ const RUN_BYTES: u64 = 8 << 20;
 /// The minimum timeout of a request, after which the next peer is asked.
 const MIN_TIMEOUT_MS: u64 = 1_000;
 /// After this many timeouts without progress, the backfill counts as stalled. Clients then stop
-/// waiting for it, and so does a pending removal of another learner.
+/// waiting for it. So does the command that removes another learner, which otherwise waits until
+/// that learner's history has been copied.
 const STALLED_TIMEOUTS: u64 = 8;
 /// Timeouts are this many times longer during a *transfer*, that is, while a large message from the
 /// peer is still arriving. They aren't suspended entirely, because that message may not be the
@@ -127,9 +128,9 @@ impl Backfill {
             return true;
         }
 
-        // The changes at the compacted revision itself are fetched, but clients don't wait for
-        // them, because they may not exist. A restore counts as a compaction, and no learner has
-        // changes at its revision.
+        // The backfill also fetches the changes at the compacted revision itself, but they aren't
+        // worth waiting for, because they may not exist. For example, a restore from a backup
+        // counts as a compaction, and no learner has changes at the revision of the restore.
         let lacks_revisions =
             self.cursor(history).is_some_and(|cursor| cursor.revision > history.compacted());
         lacks_revisions
@@ -184,7 +185,7 @@ impl Backfill {
 
     /// Handles a connection to `peer` that has opened or closed.
     pub(crate) fn on_link(&mut self, peer: LearnerId) {
-        // Ask all peers again. Those that had no older pages may have fetched some from `peer` in
+        // Ask all peers again. A peer that had no older pages may have fetched some from `peer` in
         // the meantime.
         self.exhausted_peers.clear();
         self.stop_expecting(peer);
@@ -254,10 +255,10 @@ impl Backfill {
             return debug!(%from, "S7: sends no history that may be wrong");
         }
 
-        // Send the changes at the compaction's own revision only if the compaction is part of the
-        // replicated state, as it is from cluster version 4 on. Those changes include the keys'
-        // previous records, which the compaction has removed. A peer that doesn't know about the
-        // compaction wouldn't hide them from its clients.
+        // Decide whether to include the changes at the compacted revision itself. They contain the
+        // keys' previous records, which clients must not see after the compaction. The peer hides
+        // those records only if it knows of the compaction. That is certain only if the compaction
+        // is in the replicated state, as it is from cluster version 4 on.
         let compacted = history.compacted();
         let is_replicated = state.machine.compacted() >= compacted;
         let floor = if is_replicated { Revision(compacted.0.saturating_sub(1)) } else { compacted };
@@ -307,8 +308,8 @@ impl Backfill {
         self.idle_ms = 0;
         self.exhausted_peers.clear();
 
-        // Pause for at least as long as the reply took to arrive. That leaves a slow link free for
-        // other traffic half of the time.
+        // Pause to stay within `join_bytes_per_s`. Also pause for at least as long as the reply
+        // took to arrive, which leaves a slow link free for other traffic half of the time.
         let transfer_ms = if let Step::Asked { transfer_ms, .. } = self.step { transfer_ms } else { 0 };
         let pause_ms = (bytes * 1_000).div_ceil(state.config.tuning.join_bytes_per_s).max(transfer_ms);
         effects.set_named_timer(BACKFILL_TIMER, Delay::exactly(pause_ms));

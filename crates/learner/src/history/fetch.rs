@@ -1,5 +1,6 @@
 //! Serves clients' requests for parts of the history. An archiver fetches whole pages of changes,
-//! in order to copy them to an archive. `synod log` fetches the versions of one key.
+//! in order to copy them to an archive. It can also ask the learner to retain changes for it.
+//! `synod log` fetches the versions of one key.
 
 use std::ops::ControlFlow;
 
@@ -24,8 +25,8 @@ pub(crate) fn on_history_fetch<S: Storage>(
     effects: &mut Out,
 ) {
     // `NEXT_PAGE` asks for the page after the last one that was sent, so that a client can pipeline
-    // its requests. It works only if the previous request was answered with a page. Otherwise it
-    // stays unresolved, and is answered with `Later`.
+    // its requests. If the previous request wasn't answered with a page, there is no such position,
+    // and the reply is `Later`.
     let request = match page_cursors.remove(&from) {
         Some(cursor) if request == HistoryRequest::NEXT_PAGE => HistoryRequest::Page { from: cursor },
         Some(_) | None => request,

@@ -28,9 +28,9 @@ pub(crate) fn cursor_after(revision: Revision) -> WatchCursor {
     WatchCursor { revision, more: 0 }
 }
 
-/// Returns a revision at which a scan for the changes of `keys` after `after` can start without
-/// missing any. For a single key, this may be later than `after`, which saves scanning the changes
-/// of other keys.
+/// Returns a revision up to which `keys` haven't changed since the revision `after`. A scan for
+/// their changes can start there. For a single key, the result may be later than `after`, which
+/// saves scanning the changes of other keys. For a range, it is always `after`.
 pub(crate) fn unchanged_until<S: Storage>(
     history: &History,
     keys: &KeyRange,
@@ -62,9 +62,9 @@ pub(crate) fn read_error_result<S: Storage>(
 }
 
 /// Replaces the result `Elsewhere` (not in this learner's history) by `Busy`, if this learner may
-/// still fetch the revision `needed` from its peers in a backfill. A client gives up once each
-/// learner has answered `Elsewhere`. So it would otherwise fail, even if this learner had fetched
-/// the revision in the meantime.
+/// still fetch the revision `needed` from its peers in a backfill. A client retries after `Busy`,
+/// but gives up once each learner has answered `Elsewhere`. That would be premature if the revision
+/// is about to arrive here.
 pub(crate) fn defer_miss<S: Storage>(
     result: QueryResult,
     needed: Revision,

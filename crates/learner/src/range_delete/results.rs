@@ -3,8 +3,8 @@
 //! are counted later, in the background.
 //!
 //! Every learner completes these results and caches the most recent ones, so the client may request
-//! them from any learner. They aren't stored on disk, because a learner that crashes before it has
-//! counted the keys applies the transaction again.
+//! them from any learner. They aren't stored on disk. No checkpoint begins until the keys are
+//! counted, so a learner that crashes earlier applies the transaction again, and recomputes them.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -4,8 +4,8 @@
 //! A descriptor isn't replicated state, and normally lasts as long as its connection.
 //!
 //! A descriptor may also carry the keys with which gateways sign authentication tokens. Those keys
-//! exist only in memory. So when such a descriptor is deregistered, it stays listed until the next
-//! one is. A restarted gateway gets its keys back from it.
+//! exist only in memory. So the last deregistered descriptor that had keys stays in the list, and a
+//! restarted gateway can get its keys back from it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,8 +27,8 @@ const KEY_BYTES: usize = 32;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct GatewayRegistry {
     descriptors: BTreeMap<ClientId, Descriptor>,
-    /// The last deregistered descriptor that had signing keys. A zero byte is prepended to it, so
-    /// that it can't be mistaken for the descriptor of a running gateway.
+    /// The last deregistered descriptor that had signing keys. A zero byte is prepended to it,
+    /// which tells the other gateways that its gateway has left.
     last_departed: Option<Descriptor>,
 }
 

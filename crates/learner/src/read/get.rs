@@ -20,8 +20,8 @@ use crate::state::State;
 /// The number of gets that are looked up together under fair scheduling, as long as their values
 /// are small.
 const METERED_GROUP: Cap<usize> = Cap::size(32, 1..=3);
-/// The cost of a get in bytes of work, not counting its reply. It is less than the cost of other
-/// requests, because many gets share one message.
+/// The cost that fair scheduling charges for a get, not counting its reply. Costs are measured in
+/// bytes. A get costs less than other requests, because many gets share one message.
 const GET_BYTES: u64 = CALL_BYTES / 4;
 
 /// Borrows what is needed to answer gets.
@@ -36,8 +36,8 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         GetHandler { admission, outbox, state }
     }
 
-    /// Answers the stale gets of a message, and queues the linearizable ones. Gets that don't fit
-    /// the queue are answered with Busy.
+    /// Queues the gets of a message that need a quorum read, and answers the others. Gets that
+    /// don't fit the queue are answered with Busy.
     pub(crate) fn on_gets(
         &mut self,
         from: ClientId,
@@ -70,7 +70,8 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         for get in linearizable {
             if queued.len() < capacity {
                 // Truncate an oversized key, to save memory while it waits. It stays one byte over
-                // the limit, so the lookup can still tell that no such key exists.
+                // the limit, so the lookup still recognizes it as oversized, and reports it as
+                // absent.
                 let key = &get.key[..get.key.len().min(max_key_bytes.saturating_add(1))];
                 queued.push(Read { key, ..get });
             } else {
@@ -129,9 +130,9 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         }
     }
 
-    /// Answers gets that weren't admitted. As an exception, a loading cluster still answers gets of
-    /// the empty key. The restore command of every release uses them to learn the revision, and a
-    /// gateway uses them to check that there is a quorum.
+    /// Answers gets that weren't admitted. The rejection is `Denied` if the cluster is loading.
+    /// Gets of the empty key are answered even then. The restore command of every release uses them
+    /// to learn the revision, and a gateway uses them to check that there is a quorum.
     #[cold]
     fn reject(&mut self, client: ClientId, gets: &[Read<'_>], rejection: Rejection) {
         let (as_of, retry_ms) = (self.state.as_of(), rejection.retry_ms(self.state));

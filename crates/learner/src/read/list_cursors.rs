@@ -5,13 +5,15 @@
 //! range of keys that remains. Only a query that matches a cursor exactly may read a compacted
 //! revision.
 //!
-//! Cursors are small, and don't depend on the few snapshots that are kept for lists. So one list
-//! never has to evict a cursor that another list still needs. A cursor isn't tied to a connection,
-//! because a client may reconnect between two pages.
+//! Cursors are small, so the learner can keep very many. If it reaches the limit, it evicts only
+//! cursors whose page has been served. A timer also drops the cursors that weren't used between two
+//! of its ticks. A cursor isn't tied to a connection, because a client may reconnect between two
+//! pages.
 //!
-//! A new list may happen to match another list's cursor, and only its client can detect that. So
-//! the learner reports the compaction before each page of a compacted revision. The client rejects
-//! the page if it is the first of its list.
+//! The first query of a new list may happen to match another list's cursor. The learner then serves
+//! it, because only the client knows that its list is new. To let the client enforce D9, the
+//! learner reports the compaction before each page of a compacted revision. The client rejects such
+//! a page if it is the first of its list.
 
 use std::collections::BTreeMap;
 

@@ -13,9 +13,9 @@
 //! with its disk. After `thrifty_ms`, all acceptors are asked again.
 //!
 //! A round that gets no quorum in time is also *relayed*: the other learners are asked to run a
-//! round on this learner's behalf. The first peer to answer is then asked at the start of each new
-//! round, until the acceptors again answer sooner than that peer. A learner never passes on another
-//! learner's request.
+//! round on this learner's behalf. The first peer to answer becomes the *relay*. Each new round
+//! then goes to the relay as well as to the acceptors, until the acceptors complete a round first.
+//! A learner never passes on another learner's request.
 
 mod rounds;
 
@@ -248,9 +248,12 @@ impl QuorumReads {
         }
     }
 
-    /// Handles the retry timer. If the oldest round has waited since the timer was set, or if a
-    /// thrifty round has left out acceptors, asks all acceptors that haven't answered. If no
-    /// acceptor had been left out, also asks the other learners to relay the round.
+    /// Handles the retry timer. In two cases, it resends the rounds in flight to all acceptors that
+    /// haven't answered them:
+    ///
+    /// - A thrifty round has left out acceptors.
+    /// - No acceptor was left out, but the oldest round has waited since the timer was set. If this
+    ///   learner's own reads are waiting, it then also asks its peers to relay the newest round.
     pub(crate) fn on_round_timer<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         let has_skipped = self.thrifty.take().is_some_and(|thrifty| thrifty.has_skipped);
         let is_overdue = self.timer_round.take() == self.oldest_round();
@@ -289,8 +292,9 @@ impl QuorumReads {
     }
 
     /// Resends to `acceptor` the rounds in flight that it hasn't answered. That includes rounds in
-    /// which its reply wasn't counted because its disk seemed rolled back. The disk may be fine,
-    /// and the reply merely older than the disk position that another reply reported.
+    /// which its reply wasn't counted because its disk seemed rolled back. The disk may be fine:
+    /// the acceptor may have replied at disk position 400, just before another acceptor learned and
+    /// reported its position 500. A new reply then counts.
     pub(crate) fn resend_to(&self, acceptor: AcceptorId, rosters: &Rosters, effects: &mut Out) {
         let known = rosters.version();
         for round in self.rounds.unanswered_by(acceptor) {

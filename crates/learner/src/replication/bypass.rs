@@ -10,8 +10,8 @@
 //! source is late with those slots, the learner also requests them from an acceptor. This *race* is
 //! like a hedged request (Dean and Barroso, "The Tail at Scale", 2013). If the acceptor wins, it is
 //! asked again. If it is slow too, the learner closes the connection to cancel the rest of the
-//! reply. So little data is sent twice even if all links are slow. There are no races while no
-//! client is waiting.
+//! reply. That limits the data that is sent twice if all links are slow. There are no races while
+//! no client is waiting.
 //!
 //! Safety doesn't depend on the bypass, because chosen values are the same from any source.
 
@@ -111,8 +111,8 @@ impl Bypass {
         self.pause_ms = self.pause_ms.saturating_sub(elapsed_ms);
         let Some(((_, race_ms), source)) = self.race.as_mut().zip(self.sources.front().copied()) else {
             // No race is running, so begin one. Skip an acceptor that is already in a transfer,
-            // unless it won the last race. It is the slow source itself, and losing a race would
-            // close its connection.
+            // unless it won the last race. Such an acceptor is itself the slow usual source. If it
+            // lost a race, its connection would be closed, which would abort that transfer.
             match self.sources.front() {
                 Some(first) if self.winner != Some(*first) && now.transfers.contains(&(*first).into()) => {
                     self.sources.rotate_left(1);

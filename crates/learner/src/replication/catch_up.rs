@@ -102,8 +102,9 @@ impl CatchUp {
 
     /// Sets the timer for the missing slot `next`, unless it is already set.
     ///
-    /// A running timer is replaced if the timeout has shrunk a lot since it was set. The timeout
-    /// adapts to measured round trips, so a paused process can briefly inflate it to seconds.
+    /// The timeout adapts to measured round trips, so a paused process can briefly inflate it to
+    /// seconds. A timer that was set at such a moment would delay the next Fetch for that long. So
+    /// it is replaced once the timeout has fallen below a quarter of that value.
     pub(super) fn ensure_timer(&mut self, next: Slot, config: &Config, effects: &mut Out) {
         if self.timer_slot.is_none() || self.timeouts.base_ms > 4 * config.tuning.times.catch_up_ms {
             self.set_timer(next, 0, config, effects);
@@ -197,9 +198,9 @@ impl CatchUp {
         waits
     }
 
-    /// Handles a reply from `source` that arrived after its timeout, as a transfer, and delivered
-    /// the slots below `next`. If that makes the Fetch to another source obsolete, catch-up returns
-    /// to `source`, and the result is true.
+    /// Handles a reply that `source` sent too slowly: it arrived as a transfer, after its timeout,
+    /// and delivered the slots below `next`. Meanwhile, another source may have been asked for
+    /// those slots. If so, catch-up abandons that Fetch, continues with `source`, and returns true.
     pub(super) fn accept_late_reply(&mut self, source: NodeId, next: Slot) -> bool {
         let is_superseded = self.in_flight.is_some_and(|(asked, first)| asked != source && first < next);
         if !is_superseded || self.timeouts.overdue != Some(source) {

@@ -1,7 +1,8 @@
-//! Demand: tracks whether clients are waiting for this learner to apply slots. If they are, the
-//! learner asks the leader to stream each chosen value immediately. Otherwise it lets the leader
-//! delay values briefly, and send many in one message. The learner states its choice in its
-//! *subscription*, which it repeats to the proposers at each tick.
+//! Demand: tracks whether clients are waiting for this learner to apply slots. They count as
+//! waiting if a session is attached, or if a linearizable read has arrived recently. The learner
+//! then asks the leader to stream each chosen value immediately. Otherwise it lets the leader delay
+//! values briefly, and send many in one message. The learner states its choice in its
+//! *subscription*, which it periodically repeats to the proposers.
 //!
 //! Each message takes processor time, however small it is. Fewer messages leave that time to the
 //! processes that do have waiting clients. Safety doesn't depend on this, because any message may

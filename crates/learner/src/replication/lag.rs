@@ -43,13 +43,14 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// The lag, as the handicap of a leader that could reach only this learner.
+    /// The lag, in the form in which it is reported to the proposers.
     pub(super) fn handicap(&self) -> Handicap {
         self.handicap
     }
 
-    /// Whether the learner is lagging, and has never been caught up since it started. A lag that
-    /// begins later doesn't count, because it may affect all learners alike.
+    /// Whether the learner is lagging, and has never been caught up since it started. If so, it
+    /// advises clients to try another learner. A lag that begins later doesn't count, because the
+    /// other learners may then be lagging just as much.
     #[inline]
     pub(super) fn is_recovering(&self) -> bool {
         self.handicap != Handicap::None && !self.has_caught_up

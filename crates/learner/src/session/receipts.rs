@@ -4,9 +4,10 @@
 //! These facts can't be added to the write's reply, whose format must not change and which is
 //! cached in the replicated state. So the receipt is a separate message, sent before the reply.
 //!
-//! Every learner keeps a receipt for as long as the state machine caches the reply. So a gateway
-//! that fails over to another learner still gets both. This also bounds the memory of receipts,
-//! because a session has only a limited number of cached replies.
+//! Every learner that applies the write keeps the receipt for as long as the state machine caches
+//! the reply. So a gateway that fails over to another learner still gets both. This also bounds the
+//! memory of receipts, because a session has only a limited number of cached replies. As an
+//! exception, receipts of lease renewals aren't kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,8 @@
 //!
 //! An archiver is a client that copies all changes to an archive, from which the keys can be
 //! rebuilt. With the keyless state, the archive has the whole state at one slot. A disaster
-//! recovery needs that to apply the acceptors' later votes exactly as the learners did.
+//! recovery may find later slots on the acceptors' disks. It needs the whole state to apply them
+//! exactly as the learners did.
 //!
 //! The keyless state is small, so it is encoded and sent in one step. The learner remembers nothing
 //! about the request.

@@ -6,11 +6,12 @@
 //! snapshot. The peer may fetch the pinned slots from any source. This learner follows its progress
 //! through the state hashes that it sends periodically.
 //!
-//! A pin is released in three cases:
+//! A pin is released in four cases:
 //!
 //! - This learner's *tail*, the latest slots that it keeps in memory, has all that the peer lacks.
 //! - The peer disconnects.
 //! - The pinned log has outgrown its limit.
+//! - This learner replaces its own state with a snapshot.
 
 use std::collections::BTreeMap;
 

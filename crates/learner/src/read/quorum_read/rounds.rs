@@ -58,10 +58,12 @@ struct Round<R> {
     peers: Vec<PeerRequest>,
     /// Each acceptor's reply: its disk, and the highest slot that it has voted in.
     replies: BTreeMap<AcceptorId, (DiskPosition, Slot)>,
-    /// The disk positions against which this round checks replies for rolled-back disks. They are
-    /// those known when the round began, and those in each acceptor's first reply. Positions
-    /// learned later are left out. They keep rising while the cluster writes, so each reply would
-    /// soon seem to come from a rolled-back disk, and the round would never end.
+    /// The highest position of each disk that this round knows. A reply with a lower position seems
+    /// to come from a rolled-back disk, and doesn't count.
+    ///
+    /// The round knows the positions from when it began, and those in each disk's first reply. It
+    /// ignores positions that are learned later, because they keep rising while the cluster writes.
+    /// Every reply would soon be below them, and the round would never end.
     positions: Arc<DiskPositions>,
 }
 
@@ -154,9 +156,10 @@ impl<R> Rounds<R> {
             return None;
         };
 
-        // Each acceptor has one reply per round. A second reply replaces the first only if the
-        // first came from another disk, or seemed to come from a rolled-back one. A disk's first
-        // reply also adds the positions that it reports, unless the round has them already.
+        // The round keeps one reply per acceptor. If it has a reply from the same disk that counts,
+        // the new reply is ignored. Otherwise the new reply is stored. Only a disk's first reply
+        // adds its reported positions to the round. If the round still shares `self.positions`, it
+        // has them already.
         let round = &mut self.in_flight[index];
         match round.replies.get(&from).filter(|(earlier, _)| earlier.id == disk.id) {
             Some((earlier, _)) if round.counts(*earlier) => return None,
@@ -222,7 +225,7 @@ impl<R> Rounds<R> {
         });
     }
 
-    // The remaining methods only let the timers inspect the state.
+    // The remaining methods only give `quorum_read.rs` read access to the state.
 
     pub(super) fn arrived(&self) -> &[R] {
         &self.arrived
@@ -250,7 +253,8 @@ impl<R> Rounds<R> {
     }
 }
 
-/// Records the `reported` positions. Positions that rounds share are copied only if one is higher.
+/// Merges the `reported` positions into `known`. Rounds may share `known`, so a change may have to
+/// copy it. That is avoided if no reported position is higher.
 fn merge(known: &mut Arc<DiskPositions>, reported: &DiskPositions) {
     if !reported.is_empty() && !known.advances_in(reported).is_empty() {
         Arc::make_mut(known).merge(reported);
