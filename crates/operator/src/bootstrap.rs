@@ -8,9 +8,9 @@
 //! An interrupted formation can be run again, because the next step follows from the acceptors'
 //! states alone ([`plan`], a pure function).
 //!
-//! Once any acceptor is open, an empty acceptor is never prepared. It was prepared before, so it
-//! must have lost its disk. It may have lost votes too, and so must not count towards a quorum
-//! (rule S12 of the specification).
+//! Once any acceptor is open, all acceptors must have been prepared. So an acceptor that is empty
+//! at that point has lost its disk, and perhaps votes with it. It must not count towards a quorum
+//! (rule S12 of the specification), so the formation fails instead of preparing it again.
 //!
 //! Acceptors with data from a release that had no rosters are opened like prepared ones. The first
 //! roster is then built from the disks that they report.
@@ -257,9 +257,10 @@ impl Descent {
     }
 }
 
-/// Generates a disk ID for a cluster that serves immediately, without waiting for a restore. A disk
-/// ID also encodes whether its cluster waits for a restore, so IDs that happen to have that mark
-/// are rejected. If `old` is given, the ID encodes that the new cluster replaces `old`.
+/// Generates a disk ID for a cluster that serves immediately, without waiting for a restore. A
+/// certain bit pattern in disk IDs marks a cluster that does wait, so random IDs that happen to
+/// have that pattern are rejected. If `old` is given, the ID encodes that the new cluster replaces
+/// `old`.
 fn serving_disk(old: Option<ClusterId>) -> DiskId {
     loop {
         let disk = old.map_or(DiskId(host::random()), |old| DiskId::succeeding(old, host::random()));
@@ -269,8 +270,8 @@ fn serving_disk(old: Option<ClusterId>) -> DiskId {
     }
 }
 
-/// Generates an acceptor's disk ID, with the mark which shows that its cluster waits for a restore.
-/// If `old` is given, the ID also encodes that the new cluster replaces `old`.
+/// Generates a disk ID with the bit pattern that marks a cluster as waiting for a restore. If `old`
+/// is given, the ID also encodes that the new cluster replaces `old`.
 fn load_disk(cluster: &Cluster, old: Option<ClusterId>, formation: u128, acceptor: NodeId) -> DiskId {
     let rank = cluster.acceptors.keys().take_while(|id| NodeId::from(**id) != acceptor).count();
     disk_for_load(old, (formation as u32).wrapping_add(rank as u32), host::random())

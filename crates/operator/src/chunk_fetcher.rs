@@ -41,8 +41,8 @@ pub(crate) struct ChunkFetcher {
     pipelines: BTreeMap<LearnerId, Pipeline>,
     /// How many connections the fetcher has opened.
     connections: u64,
-    /// For each learner that has reported one, the reason why it has deferred or failed its last
-    /// request.
+    /// A learner may send a notice that explains why it postpones a request, or can't serve it.
+    /// These are the notices for each learner's last request.
     notices: BTreeMap<LearnerId, StallReport>,
 }
 
@@ -68,8 +68,9 @@ impl ChunkFetcher {
         self.learners[self.current % self.learners.len()]
     }
 
-    /// How many connections the fetcher has opened. While this number stays the same, no chunk can
-    /// come from a learner that has restarted in the meantime.
+    /// How many connections the fetcher has opened. A learner's restart breaks its connection. So
+    /// if this number is unchanged, the learner that sent the last chunk hasn't restarted in
+    /// between.
     pub(crate) fn connections(&self) -> u64 {
         self.connections
     }

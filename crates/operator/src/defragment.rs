@@ -44,8 +44,9 @@ pub enum DefragmentError {
 /// Makes the learners free the space of the records that were overwritten or deleted up to `slot`,
 /// and waits until they have finished.
 ///
-/// Skips learners that are down, or whose release can't defragment. Fails if any other learner
-/// doesn't finish. If the future is cancelled, the learners continue their work.
+/// Skips learners that are down, or whose release can't defragment. Fails if all learners are down,
+/// or if a learner that wasn't skipped doesn't finish. If the future is cancelled, the learners
+/// continue their work.
 pub async fn defragment(cluster: &ScopedCluster, slot: Slot) -> Result<(), DefragmentError> {
     let learners: Vec<LearnerId> = cluster.learners.keys().copied().collect();
     let replies = cluster.poller(learners, TIMEOUT).once(|connection| follow(connection, slot)).await;
@@ -117,7 +118,8 @@ impl Attempt {
             Defragmentation::Running => None,
             Defragmentation::Behind if waited < TIMEOUT => None,
             // This failure is left over from an earlier defragmentation, whose client didn't wait
-            // for the result. Poll again, which starts a new attempt.
+            // for the result. The learner reports a failure only once, so the next poll starts a
+            // new attempt.
             Defragmentation::NoRoom if !self.has_begun => None,
             Defragmentation::Behind | Defragmentation::NoRoom | Defragmentation::Done => Some(state),
         }

@@ -116,8 +116,8 @@ pub async fn trust(cluster: &Cluster, right: LearnerId) -> Result<Vec<LearnerId>
                 return Err(DivergenceError::StillServing(*id, "a majority agrees with it".into()));
             }
             Err(why) if serves => return Err(DivergenceError::StillServing(*id, why)),
-            // The remaining errors are harmless. A learner that suspected divergence still does so
-            // after a restart, and so serves no client.
+            // Ignore an error from a learner that wasn't found serving clients. If that learner
+            // suspected divergence, it still does so after a restart, and so serves no client.
             Ok(_) | Err(_) => {}
         }
     }

@@ -24,8 +24,9 @@ pub(crate) struct Card {
 /// gateway is connected.
 pub(crate) async fn running_gateways(cluster: &ScopedCluster) -> Vec<Card> {
     let query = |mut connection: Connection| async move {
-        // The request for the cards also registers the sender's own card. This process is no
-        // gateway, so it sends an invalid card, which the gateways will ignore.
+        // The request for the cards also registers the sender's own card, which the learner then
+        // shows to the gateways. This process is no gateway, so it sends a card that can't be
+        // decoded. The gateways ignore such a card.
         let no_member = Bytes::from_static(&[0xff]);
         Ok(connection.status_and_cards(&no_member).await?.1)
     };

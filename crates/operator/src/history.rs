@@ -72,7 +72,8 @@ impl ChunkRequest for HistoryFetch {
 }
 
 /// Returns the time of `slot` by the leader's clock, in microseconds since 1970, or `None` if no
-/// learner knows that time. Use this only for the slot of a read or backup that has just finished.
+/// learner knows that time. Learners know it only for recent slots, so use this for the slot of a
+/// read or backup that has just finished.
 pub async fn slot_time(file: &Cluster, slot: Slot) -> Option<u64> {
     match ask_slot_time(&ScopedCluster::of(file), slot).await {
         Some(time_us) => Some(time_us),
@@ -110,8 +111,8 @@ async fn catch_up(learner: &mut Connection) -> Result<bool, RpcError> {
     learner.call(&Message::Learner(query), extract).await
 }
 
-/// Calls `on_event` for each change of a key up to revision `newest`, oldest first. Its first
-/// argument is the time of the change, in microseconds since 1970. Returns the revision up to which
+/// Calls `on_event` for each change of a key up to revision `newest`, oldest first. `on_event` also
+/// gets the time of the change, in microseconds since 1970. Returns the revision up to which
 /// changes may be missing because learners have discarded them, or 0 if none are missing.
 pub async fn key_history(
     cluster: &Cluster,

@@ -170,7 +170,8 @@ pub(crate) async fn current_members(file: &ScopedCluster) -> (ScopedCluster, Ros
     }
 }
 
-/// Renders the members as a table. `next` is the number of the next roster, if there is one.
+/// Renders the members as a table. If a reconfiguration is in progress, `next` is the serial number
+/// of the next roster.
 pub fn describe(Membership { id, rosters, .. }: &Membership, next: Option<u64>) -> String {
     let now = &rosters.now;
     let quorums = &now.quorums;

@@ -75,8 +75,9 @@ impl Monitor {
         Monitor { shared, _tasks: tasks }
     }
 
-    /// The cluster that the monitor polls. Requests that are made with this value reach only that
-    /// cluster, even if another cluster answers at some of its addresses.
+    /// The cluster that the monitor polls. The returned `Cluster` is tied to that cluster's
+    /// identity. So a request that uses it never reaches another cluster, even if one answers at
+    /// the same addresses.
     #[doc(hidden)]
     pub fn polled(&self) -> &Cluster {
         &self.shared.cluster

@@ -18,8 +18,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
 
-/// The extra time for slow members. If a quorum of acceptors has answered after 100 ms, the other
-/// members get another 100 ms plus this much.
+/// Once a quorum of acceptors has answered, the other members get as long again as the quorum took,
+/// plus this time. For example, if the quorum took 100 ms, they get another 600 ms.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Why sites or priorities weren't changed.

@@ -260,8 +260,9 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
 }
 
 /// Waits at most `timeout` until all `nodes` accept connections. Use this for processes that may
-/// have just been started. DNS errors and unreachable hosts are retried too, because a DNS cache
-/// may be outdated. `report` is called once for each process that has to be waited for.
+/// have just been started. A DNS cache may lack a new host's name, or still have its old address.
+/// So unknown names and unreachable hosts are retried too. `report` is called once for each process
+/// that has to be waited for.
 pub(crate) async fn wait_until_listening(
     cluster: &ScopedCluster,
     nodes: impl IntoIterator<Item = NodeId>,

@@ -38,8 +38,9 @@ pub async fn wait_for_redundancy(
     let mut steps = Progress::new();
     let mut transfers = Progress::new();
     loop {
-        // Ignore outdated cluster files. The reconfiguration itself has made them outdated, and
-        // waiting won't update them.
+        // Ignore the members' reports about their configuration files. Normally, a member that
+        // couldn't restart with its cluster file doesn't count towards the fault tolerance. But the
+        // reconfiguration itself has made those files outdated, and waiting won't update them.
         let mut polled = poll(cluster).await;
         polled.facts.reports.values_mut().for_each(|report| report.files = None);
         let (status, ..) = polled.conclude();

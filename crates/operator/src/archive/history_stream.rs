@@ -36,8 +36,8 @@ const FILE_BYTES: Cap<u64> = Cap::size(16 << 20, 100..=2_000);
 /// The maximum time between two heartbeat pages. The interval starts short after a change, and
 /// grows while the cluster is idle.
 const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// How long to wait for the remaining learners once some learner has reported that it discarded the
-/// next changes. After this time, the archive continues with a gap.
+/// If some learners have discarded the changes that the archive needs next, the archiver waits this
+/// long for another learner to provide them. After this time, the archive continues with a gap.
 const ABSENT_LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// At shutdown, how long to wait for a last keyless snapshot (a learner's state without its keys,
@@ -113,7 +113,7 @@ impl<'a> HistoryStream<'a> {
     }
 
     /// Archives every change that was acknowledged so far. `is_last` means that the archiver is
-    /// about to stop. Cancel-safe.
+    /// about to stop, so a keyless snapshot and a heartbeat page are due at once. Cancel-safe.
     pub(super) async fn catch_up(&mut self, is_last: bool) -> Result<(), ArchiveError> {
         let archiver = self.archiver;
         self.learners.learn_members(&archiver.cluster.borrow());
@@ -165,9 +165,9 @@ impl<'a> HistoryStream<'a> {
             };
             self.compacted_since = None;
 
-            // Skip the check that the cluster still has the archive's history. The base was
-            // downloaded from the cluster a moment ago, and the check would download all keys
-            // again.
+            // After each new connection, `check_page` compares the archive with the cluster, to
+            // detect a rollback. Skip that comparison after a new base. The base came from the
+            // cluster a moment ago, and the comparison would download all keys again.
             if has_new_base {
                 self.continuity.trust(&self.learners);
                 has_new_base = false;
@@ -191,8 +191,9 @@ impl<'a> HistoryStream<'a> {
                 self.append(&page)?;
             }
 
-            // The retention task waits with a downloaded base until the archived changes reach that
-            // base's position. Once they do, let the task add the base.
+            // Another task takes periodic bases (`enforce_retention`). It stores a downloaded
+            // base's position in `unlinked_base`, and may add the base only when the archived
+            // changes have reached that position. Clear the field to tell it so.
             if unlinked_base.is_some_and(|base| base <= page.head.to.spot)
                 && archiver.unlinked_base.get() == unlinked_base
             {
@@ -227,17 +228,21 @@ impl<'a> HistoryStream<'a> {
         Ok(())
     }
 
-    /// The position of the newest base, if shipping is on and the changes before that base aren't
-    /// all in finished files yet. Those changes should be shipped before the base, so the open file
+    /// The position of the newest base, if that base has to wait before it is shipped. The changes
+    /// before a base should be shipped first, but only finished files are shipped. So the open file
     /// is finished as soon as it reaches this position.
+    ///
+    /// Returns `None` if shipping is off, or if those changes are all in finished files.
     fn base_to_ship(&self) -> Option<EntryOffset> {
         let (base, _) = self.archiver.last_base.get().filter(|_| self.archiver.settings.carry.is_some())?;
         let from = self.open.as_ref().map_or(self.archiver.reached.get().spot, |open| open.from);
         (from < base).then_some(base)
     }
 
-    /// Schedules a new base if no learner has the next changes any more. The archive then has a
-    /// gap.
+    /// Schedules a new base if all learners have discarded the changes that the archive needs next.
+    /// Also does so if only some have, and no other learner provides the changes within
+    /// `ABSENT_LEARNER_TIMEOUT`. The archive then has a gap. The timeout restarts whenever a
+    /// learner reports that it will serve the request later.
     fn on_history_unavailable(&mut self, answers: &Replies) {
         if answers.keys().any(|learner| self.learners.has_deferred(*learner)) {
             self.compacted_since = None;

@@ -92,8 +92,9 @@ impl KeylessFetcher {
         Instant::now() >= self.due_at
     }
 
-    /// Requests a snapshot from `learner`. Failures are ignored: without the snapshot, a disaster
-    /// recovery still works, but can vouch for less of its result. Cancel-safe.
+    /// Requests a snapshot from `learner`. Failures are ignored, because a disaster recovery also
+    /// works without the snapshot. It may then be unable to guarantee that its result matches the
+    /// old cluster's state. Cancel-safe.
     pub(super) async fn fetch(&mut self, cluster: &ScopedCluster, id: ClusterId, learner: LearnerId) {
         let began = Instant::now();
         let state = self.request(cluster, id, learner).await.and_then(KeylessState::verify);

@@ -28,8 +28,8 @@ pub(super) enum CompareError {
     Base(#[from] ReadError),
 }
 
-/// Compares the archive's last keys with the cluster's keys at the same revision. If they match,
-/// returns the archive's last state without its keys. Returns `None` if they differ.
+/// Compares the keys of the archive's newest state with the cluster's keys at the same revision. If
+/// they match, returns that state without its keys. Returns `None` if they differ.
 pub(super) async fn with_same_keys(
     directory: &Path,
     client: &Client,

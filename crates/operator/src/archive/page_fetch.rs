@@ -20,8 +20,9 @@ impl ChunkRequest for PageFetch {
     async fn send(&mut self, learner: &mut Pipeline) -> Result<HistoryReply, RpcError> {
         let message = |request| Message::Learner(ToLearner::Recall(request));
         let request = message(HistoryRequest::Page { from: self.from });
-        // Use the reply to an earlier, pipelined request only if it has changes. An empty page may
-        // be outdated, so the request is then sent again.
+        // Use the reply to an earlier, pipelined request only if it begins at `from` and has
+        // changes. An empty page shows only that there were no changes when the learner sent it, so
+        // the request is then sent again.
         let is_wanted = |reply: &ToClient| {
             let ToClient::Recalled(HistoryReply::Page(bytes)) = reply else { return false };
             bytes.len() > PageHeader::BYTES

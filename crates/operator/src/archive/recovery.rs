@@ -28,8 +28,9 @@ pub fn recover_to(directory: &Path, until: RecoveryTarget) -> Result<(File, Repl
 
     match until {
         RecoveryTarget::Latest => replay_from(&files, last_base(&|_| true)?, until, None),
-        // Prefer a base with a lower revision. A base with exactly this revision may include later
-        // changes to users or leases, which have no revision of their own.
+        // A base with exactly this revision may already be past the target. It may include later
+        // changes to users or leases, because those don't advance the revision. So use such a base
+        // only if the recovery from an earlier base fails.
         RecoveryTarget::Revision(revision) => last_base(&|base| base.revision < revision)
             .and_then(|base| replay_from(&files, base, until, None))
             .or_else(|error| match last_base(&|base| base.revision == revision) {
@@ -39,9 +40,10 @@ pub fn recover_to(directory: &Path, until: RecoveryTarget) -> Result<(File, Repl
         RecoveryTarget::Time(time_us) => {
             let is_earlier = |base: &HistoryPosition| base.time_us <= time_us;
             // To save time, scan only from the last base that is dated before the target. That date
-            // comes from the archiver's clock, which may have been wrong. So trust it only if the
-            // leader's clock agrees, by dating some change after that base no later than the
-            // target. Otherwise, scan again from the first base.
+            // comes from the archiver's clock, which may have been wrong, so the base may really be
+            // past the target. The changes are dated by the leader's clock. If a change after the
+            // base is dated at or before the target, both clocks agree. Otherwise, scan again from
+            // the first base.
             let start = last_base(&is_earlier).map_or(*first, |(base, _)| *base);
             let mut timeline = scan(&files, start, time_us);
             if !timeline.has_earlier_entry() && start != *first {
@@ -135,7 +137,8 @@ fn begin_replay(base: HistoryPosition, path: &Path, until: RecoveryTarget) -> Re
     let unusable = |error| ArchiveError::Base(path.into(), error);
     let mut reader = Reader::open(path).map_err(unusable)?;
 
-    // Read up to the first key, because a backup has its leases, users and roles before the keys.
+    // The replay needs the base's leases, users and roles. A backup has those before its keys, so
+    // read up to the first key.
     while reader.records().map_err(unusable)?.is_some_and(|records| records.is_empty()) {}
     Ok(Replay::new(HistoryPosition { time_us: 0, ..base }, reader.leases(), reader.rights().clone(), until))
 }
@@ -197,9 +200,11 @@ pub fn verify(directory: &Path) -> Result<Vec<RecoveryWindow>, ArchiveError> {
     Ok(windows)
 }
 
-/// Whether a part that begins at `from` overlaps or continues a part that ends at `end`. If the
-/// parts meet at the same position, their revisions must match too. An archiver of an earlier
-/// release may have kept appending after the cluster was rolled back.
+/// Whether a part that begins at `from` overlaps or continues a part that ends at `end`.
+///
+/// If the parts meet at the same position, their revisions must match too. Otherwise, they belong
+/// to different histories. That can happen if an archiver of an earlier release has kept appending
+/// after the cluster was rolled back.
 fn is_continued(end: HistoryPosition, from: HistoryPosition) -> bool {
     from.spot < end.spot || (from.spot == end.spot && from.revision == end.revision)
 }

@@ -22,8 +22,9 @@ use crate::source::Source;
 /// The subdirectory for receipts. When a file has been shipped, an empty file with the same name is
 /// created here as its receipt.
 const CARRIED: &str = "carried";
-/// A new base is due when the changes since the last base exceed both this many bytes and the size
-/// of that base. The limit exists because a restore may have to hold the changes in memory.
+/// A new base is taken ahead of schedule if the changes since the last base exceed both this many
+/// bytes and the size of that base. The limit exists because a restore may have to hold the changes
+/// in memory.
 const CHANGES_BYTES: u64 = 1 << 30;
 /// Time between two progress reports while a base is downloaded.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
@@ -90,9 +91,10 @@ impl Archiver<'_> {
             return Ok(());
         }
 
-        // The cluster may have been rolled back, so the base may belong to another history. Wait
-        // until the task that archives the changes has reached the base's position, which rules
-        // that out. That task then clears `unlinked_base`.
+        // If the cluster was rolled back, the base belongs to another history than the archive. The
+        // task that archives the changes detects a rollback, and then stops appending. So the base
+        // is safe to add once that task has fetched more changes and reached the base's position.
+        // The task signals this by clearing `unlinked_base`.
         let base = self.download_base().await?;
         self.unlinked_base.set(Some(base.position().spot));
         while self.unlinked_base.get().is_some() {
@@ -152,8 +154,8 @@ impl Archiver<'_> {
     }
 
     /// Runs the shipping command for each finished file that has no receipt yet. The files are
-    /// shipped in the order of the history, so that the copies have no gap before their newest
-    /// base.
+    /// shipped in the order of the history. If a base overtook the changes before it, the shipped
+    /// copy of the archive would have a gap until those changes arrived.
     pub(super) async fn ship_files(&self) -> Result<(), ArchiveError> {
         let Some(command) = &self.settings.carry else { return Ok(()) };
         let Files { bases, changes, states } = self.files()?;

@@ -5,12 +5,13 @@
 //! clock. The end of each page (a block of entries) is dated by the archiver's clock.
 //!
 //! If the timestamps contradict each other around the target, it is unknown which clock was right,
-//! so the target is refused. That happens in three cases:
+//! so the target is refused. Call an entry *early* if it is dated at or before the target, and
+//! *late* otherwise. The target is refused in three cases:
 //!
-//! - An entry dated up to the target comes after an entry dated later than the target. For example,
-//!   entries dated 10:00, 10:20 and 10:10 make the target 10:15 ambiguous.
-//! - The last entry before the target comes after a clearly higher timestamp.
-//! - The first entry after the target is followed by a clearly lower timestamp.
+//! - An early entry comes after a late entry. For example, entries dated 10:00, 10:20 and 10:10
+//!   make the target 10:15 ambiguous.
+//! - The last early entry comes after a timestamp that is more than 5 s higher than its own.
+//! - The first late entry is followed by a timestamp that is more than 5 s lower than its own.
 //!
 //! One kind of target is never refused: the exact timestamp of a slot, as `synod log` prints it,
 //! always selects that slot.
@@ -52,8 +53,8 @@ pub(super) struct Timeline {
     highest: (u64, Revision),
     /// Whether any entry has a timestamp at or before the target.
     has_earlier_entry: bool,
-    /// The revision at which the ambiguous range may begin. It is set if a clearly higher timestamp
-    /// precedes the last entry that is dated up to the target.
+    /// The revision at which the ambiguous range may begin. It is set if the last early entry comes
+    /// after a timestamp that is more than `TOLERANCE_US` higher than its own.
     ambiguous_from: Option<Revision>,
     /// The position before the first entry that is later than the target.
     first_later: Option<HistoryPosition>,

@@ -26,7 +26,7 @@ const META_BYTES: usize = 56;
 const BRANCH_PAGE: u64 = 0x01;
 const LEAF_PAGE: u64 = 0x02;
 /// Limit on the total size of the pages on one path from the root to a leaf. That is ample for a
-/// valid file: a leaf with large values holds at most four, and etcd allows 10 MiB for each.
+/// valid file: a leaf holds at most four large values, and etcd allows 10 MiB for each value.
 const MAX_PATH_BYTES: u64 = 256 << 20;
 /// Limit on a tree's depth. No valid tree reaches it, because each branch has at least two
 /// children.

@@ -8,7 +8,8 @@ use bytes::Bytes;
 
 use super::bbolt::Database;
 
-/// A running etcd may reuse a page while it is read, so a failed read is repeated.
+/// A running etcd may overwrite a page while this process reads the file, so a failed read is
+/// repeated.
 const ATTEMPTS: usize = 5;
 
 /// The JSON of each member in the file `member/snap/db`. This takes no lock, and changes nothing.

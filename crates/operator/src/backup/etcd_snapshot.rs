@@ -108,11 +108,12 @@ pub(super) struct EtcdState {
     /// on the file since. `facts.rights` is empty, because the users and roles were moved to
     /// `self.rights`.
     pub(super) facts: Option<GatewayFacts>,
-    /// The bcrypt hashes from etcd's buckets, for the users whose password is stored in `rights`
-    /// with a different hash. A later snapshot in etcd's format needs them.
+    /// A password can have two hashes: Synod's own in `rights`, and a bcrypt hash in etcd's
+    /// buckets. These are the bcrypt hashes of such passwords. A later snapshot in etcd's format
+    /// needs them.
     pub(super) etcd_passwords: Vec<EtcdPassword>,
-    /// The limit on the size of a value in bytes, if the Synod cluster had raised it above the
-    /// configured limit. Otherwise 0.
+    /// The limit on the size of a value in bytes, if an operator had raised it above the Synod
+    /// cluster's initial limit. Otherwise 0.
     pub(super) raised_value_bytes: u64,
 }
 
@@ -173,8 +174,9 @@ impl EtcdSnapshot {
         database.scan("meta", |entry| {
             match &entry.key[..] {
                 b"term" => state.term = leading_u64(&entry.value)?,
-                // The keys alone may not show the current revision, because a compaction also
-                // removes the last change if that was a delete.
+                // The `key` bucket alone may not show the current revision. If the newest change
+                // was a delete, a compaction may have removed it. The revision of that compaction
+                // then is the current revision.
                 b"finishedCompactRev" | b"scheduledCompactRev" => {
                     state.revision = state.revision.max(revision(leading_u64(&entry.value)?)?);
                 }
@@ -210,9 +212,11 @@ impl EtcdSnapshot {
         })?;
         let Some(mut facts) = found else { return Ok(()) };
 
-        // The gateway's copy of the users is still valid if etcd's auth revision (`changes`) is
-        // unchanged. But `auth enable` doesn't advance that revision. So whether authentication is
-        // enabled is compared separately, and is always taken from etcd's bucket.
+        // `changes` is etcd's auth revision, which counts the changes to users and roles. If it is
+        // the same as when the gateway wrote the file, the gateway's copy of the users is still
+        // valid. But `auth enable` doesn't advance that revision. So `login` (whether
+        // authentication is enabled) is compared separately, and is always taken from etcd's
+        // bucket.
         let own = std::mem::take(&mut facts.rights);
         let has_same_users = own.changes == self.state.rights.changes;
         let has_same_rights = has_same_users && own.login == self.state.rights.login;

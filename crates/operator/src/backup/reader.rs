@@ -287,8 +287,8 @@ impl<R: Read> Reader<R> {
         self.facts().map_or(self.contents.quota_bytes(), |facts| facts.quota_bytes)
     }
 
-    /// The limit on the size of a value in bytes, if the backup's cluster had raised it above the
-    /// configured limit, and otherwise 0. It is known before the first record is returned.
+    /// The limit on the size of a value in bytes, if an operator had raised it above the cluster's
+    /// initial limit, and otherwise 0. It is known before the first record is returned.
     #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         let own = self.etcd().map_or(self.contents.raised_value_bytes(), |state| state.raised_value_bytes);

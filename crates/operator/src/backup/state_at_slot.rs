@@ -3,15 +3,15 @@
 //!
 //! The state is read in two parts:
 //!
-//! - The leases and users come from the beginning of a learner's snapshot, which has them before
-//!   its first key. A query wouldn't do: they change without a new revision, so they can't be read
-//!   as of an earlier moment.
-//! - The keys come from a `List` (a paginated range query) at the snapshot's revision. Unlike the
-//!   rest of the snapshot, a list can omit the values, and can continue at another learner.
+//! - The leases and users come from a learner's snapshot, which has them before its first key. A
+//!   query can't read them as of an earlier moment, because they change without a new revision.
+//! - The keys come from a `List` (a paginated range query) at the snapshot's revision. They could
+//!   be read from the snapshot too. But a list can omit the values, and can fail over to a learner
+//!   that has no snapshot of the same slot.
 //!
-//! A list has one drawback: if it reads a corrupt block, the learner stops, whereas a snapshot
-//! transfer would merely fail. So if the learner has a corrupt file, its whole snapshot is fetched
-//! first, to prove that all records are readable.
+//! A list has one drawback: if it reads a corrupt block, the learner stops running, whereas a
+//! snapshot transfer would merely fail. So if the learner reports a corrupt file, this module first
+//! fetches and discards a whole snapshot, to prove that all records are readable.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +46,8 @@ pub struct StateAtSlot {
     pub etcd_passwords: Vec<EtcdPassword>,
     /// The storage quota in bytes.
     pub quota_bytes: Option<u64>,
-    /// The limit on the size of a value in bytes, if it was raised above the configured limit.
-    /// Otherwise 0.
+    /// The limit on the size of a value in bytes, if an operator has raised it above the cluster's
+    /// initial limit. Otherwise 0.
     pub raised_value_bytes: u64,
     /// The source from which the cluster was restored or recovered.
     pub lineage: Option<Lineage>,
@@ -156,9 +156,9 @@ impl StateFetch {
         let (cluster, learner) = client.attachment().await.ok_or(StateFetchError::NoSnapshot)?;
 
         // Request the list's first page just before the snapshot, so that both nearly always see
-        // the same state. The learner keeps that state for the list's later pages, so a compaction
-        // can't break the list. If the states do differ, the keys are listed from the history
-        // instead.
+        // the same revision. The learner keeps the state at that revision for the list's later
+        // pages, so a compaction can't break the list. If the revisions differ, the page is
+        // discarded, and a new list reads the snapshot's revision from the learner's history.
         let file = ScopedCluster::of(client.cluster());
         let mut connection = file.connect_member(&cluster, learner.into(), STATUS_TIMEOUT).await?;
         connection.push(&Message::Learner(ToLearner::Look(RangeQuery {

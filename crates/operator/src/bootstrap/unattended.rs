@@ -22,8 +22,9 @@ use crate::scoped_cluster::ScopedCluster;
 pub struct UnattendedFormation {
     /// The formation's id.
     pub formation: u128,
-    /// If set, the server prepares only this acceptor, which is its own, and always uses its own
-    /// formation ID. The cluster then forms only if all servers have derived the same ID.
+    /// If set, the server prepares only this acceptor, which is its own. It uses `formation` for
+    /// that, instead of adopting the ID under which other acceptors are already prepared. So the
+    /// cluster forms only if all servers have derived the same ID.
     pub only: Option<AcceptorId>,
     /// Text to store in the first roster. In etcd mode, this is the member list.
     pub annotation: Option<String>,

@@ -21,7 +21,8 @@ use crate::rpc::{Connection, RpcError};
 const MAX_DEPTH: u64 = 3;
 /// After this many consecutive timeouts, the reply counts as lost.
 const MAX_TIMEOUTS: u32 = 3;
-/// The shorter timeout that applies once the learner has reported that it defers the request.
+/// Replaces the usual timeout once the learner has reported that it can't serve the request yet,
+/// for example because it is sending other snapshots.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection to a learner, and the replies that are due on it.
@@ -109,8 +110,8 @@ impl Pipeline {
     }
 
     /// Receives and buffers the outstanding replies. Call this while the chunks can't be consumed
-    /// yet, because the learner's kernel would close a connection that isn't being read.
-    /// Cancel-safe.
+    /// yet. The learner sets `TCP_USER_TIMEOUT`, so its kernel closes the connection if this side
+    /// stops reading for long. Cancel-safe.
     pub(super) async fn read_ahead(&mut self) {
         while (self.early.len() as u64) < self.due {
             match self.receive().await {

@@ -4,7 +4,7 @@
 //! A message arrives after it was sent. So each message gives an upper bound on the offset between
 //! two clocks, and a message in the other direction gives a lower bound. As in Cristian's
 //! algorithm, the estimate is the midpoint. After correction, no message appears to arrive before
-//! it was sent.
+//! it was sent, unless clock drift has made the bounds contradict each other.
 
 /// The value for a missing bound. A sum of a few of these doesn't overflow.
 const UNKNOWN: i64 = 1 << 58;
@@ -44,8 +44,8 @@ impl ClockOffsets {
     }
 
     /// Records that `earlier` happened before `later`. Because of clock drift, that may contradict
-    /// the existing bounds. The existing bounds then win, and the two timestamps count as
-    /// simultaneous.
+    /// the existing bounds. The existing bounds then win: the offset between the two clocks is
+    /// fixed at the nearest value that they allow.
     pub(super) fn order(&mut self, earlier: Timestamp, later: Timestamp) {
         let (a, b) = (earlier.clock, later.clock);
         let max_offset = (later.local_us() - earlier.local_us()).max(-self.max_offset[b][a]);

@@ -1,9 +1,11 @@
 //! Collects a recording of a cluster's last minute: the messages between its processes, on a common
 //! clock.
 //!
-//! The recording contains the messages of all elections and refusals, and the outages of processes.
-//! Of the messages about slots, it contains only those for a few sampled slots, which are the same
-//! at every process. It contains no keys or values, so it is safe to save and to view anywhere.
+//! The recording contains the outages of processes, and all *rare* messages: Prepare, Promise,
+//! refusals of a ballot, reports of a full disk, and the messages of formations and
+//! reconfigurations. Of the messages about slots, it contains only those for a few sampled slots,
+//! which are the same at every process. It contains no keys or values, so it is safe to save and to
+//! view anywhere.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +52,7 @@ pub struct RecordedMessage {
     pub from: NodeId,
     /// The intended receiver.
     pub to: NodeId,
-    /// The trace event that summarizes the message. It names at most one slot.
+    /// A summary of the message. It names at most one slot.
     pub brief: MessageSummary,
     /// The send time, or the arrival time if the sender has no record.
     pub sent_us: i64,
@@ -191,7 +193,8 @@ fn filter_by_slot(slot: Slot, traces: &[ProcessTrace]) -> Vec<ProcessTrace> {
 }
 
 /// The last outage of the process `who`. It begins when another process last lost its connection to
-/// `who`. It ends at the restart of `who`, which is time 0 on that process's clock.
+/// `who`, and ends when `who` restarted. A process's clock counts from its start, so the restart is
+/// time 0 on that clock.
 fn gone(who: NodeId, traces: &[ProcessTrace], at: impl Fn(Timestamp) -> i64) -> Option<Outage> {
     let clock = traces.iter().position(|process_trace| process_trace.node == who);
     let to_us = clock.map(|clock| at(Timestamp { clock, us: 0 }));

@@ -56,7 +56,7 @@ pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option
     }
 
     // Move the entry only if all roles have moved to one host that the file doesn't mention. If the
-    // file does mention that host, it already shows whether the host has a gateway.
+    // file mentions that host, any gateway there already has its own entry.
     let hosts = BTreeSet::from_iter(roles.iter().filter_map(|(node, _)| current.address(*node)).map(host_of));
     let new_host = *hosts.first()?;
     let mut known = file.nodes().map(|(_, address)| address).chain(file.gateways.iter().map(String::as_str));
@@ -101,8 +101,9 @@ fn missing_entry(file: &Cluster, current: &Cluster, entries: &[String], urls: &[
         return None;
     }
 
-    // Accept a loopback address only if the whole cluster is on one host. In a file for several
-    // hosts, such an entry would make every server open that port.
+    // Accept a loopback address only if the whole cluster is on one host. By default, a server
+    // listens on the entry that belongs to its own host. A loopback entry belongs to every host, so
+    // it would make every server open that port.
     let is_one_host = current.nodes().all(|(_, address)| is_loopback(address));
     let is_valid = |address: &&str| {
         port_of(address).is_ok()

@@ -3,8 +3,8 @@
 //!
 //! A learner that starts from a snapshot has no older changes, so it fetches them from a peer. This
 //! is called a *backfill*. The removal waits only while the backfill is making progress and the
-//! leaving learner is running. In case of doubt the removal goes ahead, because no current key
-//! depends on the history.
+//! leaving learner is running. If that can't be determined, the removal goes ahead, because no
+//! current key depends on the history.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -112,8 +112,9 @@ impl HostReplacement {
 
         if !rosters.now.nodes().any(|(_, address)| is_at(address, &self.old)) {
             // No member is on the old host. Either an earlier run has already finished, or the
-            // operator has mistyped the host's name. If an acceptor on another host doesn't answer,
-            // that is probably the lost host, so report the name as unknown.
+            // operator has mistyped the old host's name. After a finished run, the acceptors on the
+            // other hosts should all answer. If one doesn't, its host is probably the lost one, so
+            // assume a typo and fail.
             let others = rosters
                 .now
                 .disks

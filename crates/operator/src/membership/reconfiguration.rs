@@ -47,9 +47,11 @@ pub async fn reconfigure(
     reconfigure_and_move(&ScopedCluster::of(file), edit, &BTreeMap::new(), timeout, report).await
 }
 
-/// Like `reconfigure`, but also gives members the new addresses in `moves`. Unlike an `Edit`,
-/// `moves` may move several members at once. That is safe because those members must already be
-/// running at their new addresses.
+/// Like `reconfigure`, but also gives members the new addresses in `moves`.
+///
+/// An `Edit` moves at most one member, because processes that aren't at their roster addresses
+/// can't connect to each other. `moves` may move several at once, so the caller must have checked
+/// that those members already run at their new addresses.
 pub(super) async fn reconfigure_and_move(
     file: &ScopedCluster,
     edit: &Edit,
@@ -250,8 +252,8 @@ pub(super) async fn drive_reconfiguration(
     let (mut next_proposer, mut hint, mut leader_seen_at) = (0, None, Instant::now());
     let mut silent: BTreeMap<ProposerId, String> = BTreeMap::new();
 
-    // `edit.without` lists the acceptors that need not be waited for. But an acceptor with a new
-    // disk is always waited for, because the leader applies the same rule.
+    // `edit.without` lists the acceptors that need not be waited for. But the leader always waits
+    // for an acceptor with a new disk, to make sure that the disk exists. So do the same here.
     let is_awaited =
         |id: &AcceptorId| !edit.without.contains(id) || rosters.now.disks.get(id) != next.disks.get(id);
     let acceptors = Vec::from_iter(next.disks.keys().copied().filter(is_awaited));
@@ -319,7 +321,8 @@ pub(super) async fn drive_reconfiguration(
 enum Awaited {
     Leader,
     OtherChange,
-    /// The step that this leader has reported. A falling lag of the acceptors counts as progress.
+    /// A state of the reconfiguration, as `leader` has reported it. While the fields stay the same,
+    /// only a falling lag of the acceptors counts as progress.
     Step {
         leader: ProposerId,
         silent: Vec<AcceptorId>,

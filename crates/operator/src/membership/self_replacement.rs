@@ -3,8 +3,8 @@
 //!
 //! First, [`Confirmation::of_others`] gets the current roster from the other acceptors, and checks
 //! that a replacement is safe. Then `replace` requests a change of exactly that roster. The leader
-//! refuses the request if the roster has changed in the meantime. So a server can never replace a
-//! newer disk than the one that it has checked.
+//! refuses the request if the roster has changed in the meantime. So if another disk has been
+//! admitted for this acceptor since the check, the server can't evict that disk.
 
 use std::time::Duration;
 
@@ -17,8 +17,9 @@ use super::{Membership, ReconfigurationError, discover};
 use crate::rpc::Connection;
 use crate::scoped_cluster::ScopedCluster;
 
-/// How long an attempt may go without progress. This is shorter than the 10 s for which
-/// `synod admin change` waits for a competing reconfiguration to end.
+/// How long an attempt may go without progress. `synod admin change` waits 10 s for a competing
+/// reconfiguration to end. This timeout is shorter, so that a stalled attempt ends before the
+/// operator's command gives up.
 const TIMEOUT: Duration = Duration::from_millis(7_500);
 
 /// Why an acceptor can't replace its own disk.
@@ -33,8 +34,9 @@ pub enum Obstacle {
     /// A restore or a recovery may be in progress.
     #[error("another cluster answers at the address of {0}")]
     OtherCluster(AcceptorId),
-    /// The cluster version is below 6. The leader may then run a release that starts the vote on a
-    /// new roster without first checking that quorums of both rosters answer.
+    /// The cluster version is below 6, so the leader may run an older release. Such a leader starts
+    /// the vote on a next roster without checking that quorums of both rosters answer. If one of
+    /// those quorums is down, the cluster becomes unavailable.
     #[error("that needs cluster version 6: run `synod admin upgrade`")]
     OldVersion,
     /// The other acceptors can't form a quorum even if all of them run.
@@ -77,16 +79,17 @@ struct Reply {
 
 impl Confirmation {
     /// Asks the other acceptors whether the disk of `acceptor` may be replaced. `addresses` are the
-    /// addresses of this server. The others must belong to the cluster `expected`. If that is
-    /// `None`, their cluster must have the name that `file` gives.
+    /// addresses of this server. The other acceptors must belong to the cluster `expected`. If
+    /// `expected` is `None`, they must belong to a cluster with the name in `file`.
     pub async fn of_others(
         file: &ScopedCluster,
         expected: Option<ClusterId>,
         acceptor: AcceptorId,
         addresses: &[String],
     ) -> Result<Confirmation, Obstacle> {
-        // A server without data may not belong to any cluster yet. Connections that are restricted
-        // to its own cluster would wait until it does, so lift that restriction.
+        // A server without data may not know its cluster's ID yet. But `file` may allow connections
+        // only to the server's own cluster, and those would wait until the ID is known. So lift
+        // that restriction.
         let file = if expected.is_some() { file.clone() } else { ScopedCluster::any(file).affiliated() };
         let membership = discover(&file, rpc_timeout(TIMEOUT)).await.map_err(|_| Obstacle::NoCluster)?;
         let affiliation = file.affiliation_or_new();
@@ -170,8 +173,8 @@ impl Confirmation {
     /// disk. Also returns `Ok` if another reconfiguration takes effect first. Cancel-safe.
     pub async fn replace(&self, mut report: impl FnMut(&str)) -> Result<(), ReconfigurationError> {
         let Confirmation { cluster, membership, acceptor } = self;
-        // The reconfiguration waits for a quorum of both rosters anyway, so there is no need to
-        // wait for every acceptor.
+        // List all acceptors in `without`, so that a silent one doesn't block the replacement. The
+        // leader still waits for the new disk, and for a quorum of both rosters.
         let without = membership.rosters.acceptors();
         let edit = Edit { replace: vec![(*acceptor, None)], without, ..Edit::default() };
 

@@ -18,8 +18,8 @@ const MAX_EVENTS: usize = 100;
 const MIN_LEADERLESS_MS: u64 = 50;
 /// If the same event happens at several processes within this time, it is reported once.
 const MERGE_WINDOW_MS: u64 = 500;
-/// A stall is reported once commands have waited this long without any slot being chosen. The time
-/// covers several round trips.
+/// The cluster counts as stalled once commands have waited this long without any slot being chosen.
+/// The time covers several round trips.
 const STALLED_MS: u64 = 1_000;
 
 /// An interval, in milliseconds since monitoring began. `until` is `None` while the interval lasts.
@@ -76,9 +76,10 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
         merge_simultaneous(events).into_iter().take(MAX_EVENTS).map(|Event { at, nodes, description }| {
             let mut names = Vec::new();
 
-            // If the event affects all roles of a server, name the server instead of the roles. The
-            // proposer need not be among them: a leader's event has its own wording ("while it
-            // led"), and so was not merged into this event.
+            // If the event affects all roles of a server, name the server instead of the roles. Do
+            // so even if the server's proposer isn't in `nodes`. If that proposer was the leader,
+            // its event has a different description ("while it led"), and so wasn't merged into
+            // this one.
             let is_alike = |role| nodes.contains(&role) || matches!(role, NodeId::Proposer(_));
             for node in &nodes {
                 let server =
@@ -94,8 +95,8 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
     happened.collect()
 }
 
-/// Whether the period `leading` is known to have begun with an election. A proposer that answers as
-/// the leader after missed polls may instead have led all along.
+/// Whether a proposer's time as the leader, `leading`, is known to have begun with an election. A
+/// proposer that answers as the leader after missed polls may instead have led all along.
 fn has_new_ballot(samples: &Samples, leading: &Period) -> bool {
     let periods = samples.processes.values().flat_map(|process| &process.periods);
     let earlier =

@@ -4,7 +4,7 @@
 //! *finding*) is recorded only once it has been stable for a while.
 //!
 //! The assessment also stops finding a partition when one side no longer answers the monitor. That
-//! doesn't prove that the partition has healed, so it is recorded as a state of its own.
+//! doesn't prove that the partition has healed, so this case has its own state, `OneSideLeft`.
 
 use std::collections::BTreeMap;
 

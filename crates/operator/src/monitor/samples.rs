@@ -58,7 +58,7 @@ pub(super) struct Samples {
     /// The samples from leaders, oldest first.
     pub(super) progress: VecDeque<Progress>,
     /// A serial number for each ballot that occurs in `processes`, in the order of their first
-    /// appearance.
+    /// appearance. The dashboard derives a ballot's colour from this number.
     pub(super) ballots: BTreeMap<Ballot, u64>,
     next_ballot: u64,
     pub(super) partitions: Partitions,

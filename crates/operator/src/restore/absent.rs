@@ -19,8 +19,9 @@ pub async fn absent_founders(file: &Cluster) -> Option<String> {
     let replies = file.poller_of_members(STATUS_TIMEOUT).once(|_| async { Ok(()) }).await;
     let absent = Vec::from_iter(replies.iter().filter(|(_, reply)| reply.is_err()).map(|(node, _)| *node));
 
-    // The new cluster isn't formed from this file if none of its members runs, or if they are in
-    // etcd mode. There is nothing to warn about then.
+    // If no member of this file answers, assume that the new cluster will be formed from another
+    // file. A cluster in etcd mode has its own recovery procedure, which doesn't use this file
+    // either. There is nothing to warn about in these cases.
     let deployment = Deployment::of(&file.name);
     let is_target = absent.len() < replies.len() && deployment != Deployment::LikeEtcd;
     if !is_target || !absent.iter().any(|node| matches!(node, NodeId::Acceptor(_))) {

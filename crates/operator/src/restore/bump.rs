@@ -4,8 +4,9 @@
 //! restore can *bump* the revision: it skips the given number of revisions. A disaster recovery
 //! always skips at least `RECOVERY_SKIP` revisions.
 //!
-//! The bump must also cover all skips since the backup was made, which the backup can't know about.
-//! So every operation that skips revisions prints the bump that later restores will need. If the
+//! The original cluster may itself have skipped revisions after the backup was made, for example in
+//! a recovery. The bump must cover those revisions too, but the backup has no record of them. So
+//! every operation that skips revisions prints the bump that later restores will need. If the
 //! operator follows this advice, revisions never go backwards.
 
 use synod_protocol::Revision;
@@ -18,8 +19,9 @@ const USUAL_BUMP: u64 = 2 * RECOVERY_SKIP;
 
 /// The advice for later restores, after a cluster has skipped to the revision `loaded`.
 pub fn later_bump_advice(loaded: Revision) -> String {
-    // Add a margin for this cluster's future writes, and round up. The result is enough even for a
-    // backup at revision 0. For example, revision 1,000,000,000,100 gives 2,000,000,000,000.
+    // Add half of `RECOVERY_SKIP` for this cluster's future writes, and round up to a multiple of
+    // `RECOVERY_SKIP`. The result is enough even for a backup at revision 0. For example, revision
+    // 1,000,000,000,100 becomes 1,500,000,000,100, and then 2,000,000,000,000.
     let bump =
         loaded.0.saturating_add(RECOVERY_SKIP / 2).div_ceil(RECOVERY_SKIP).saturating_mul(RECOVERY_SKIP);
     format!(

@@ -1,6 +1,6 @@
 //! Forms the cluster into which a backup is restored, unless that cluster is already formed. The
-//! new cluster starts out as loading, so that clients never see its empty store. The exception is a
-//! restore that ends at revision 0, which gets an ordinary cluster.
+//! new cluster starts out as loading, so that clients never see its empty store. A restore that
+//! ends at revision 0 has no keys, and gets an ordinary cluster instead.
 
 use std::time::Duration;
 
@@ -56,10 +56,12 @@ pub(super) async fn form_if_new(
         return Err(LoadError::OldLearners(learners.join(", ")));
     }
 
-    // Decide whether the cluster is formed, which can be so even if some acceptors are down. A
-    // `Prepared` acceptor has completed only the first phase of a formation. If all reported disks
-    // are in the roster, that formation was interrupted, and must be finished. Otherwise, the
-    // acceptor was prepared later, and is only waiting to join.
+    // Decide whether the cluster is formed, which can be so even if some acceptors are down.
+    //
+    // A `Prepared` acceptor has completed only the first phase of a formation. If the roster lists
+    // every disk that the acceptors report, this acceptor is an initial member. Its formation was
+    // interrupted, and must be finished. Otherwise, assume that the acceptor was prepared after the
+    // cluster had been formed, and isn't a member yet.
     let is_interrupted = formations.iter().any(|formation| matches!(formation, Formation::Prepared { .. }))
         && members.as_ref().is_ok_and(|members| {
             formations
@@ -97,9 +99,9 @@ pub(super) async fn form_if_new(
         }
     };
 
-    // If the restore ends at revision 0, form an ordinary cluster. Below cluster version 3, only a
-    // revision above 0 shows that a restore has ended, so a loading cluster would never start to
-    // serve.
+    // If the restore ends at revision 0, form an ordinary cluster. Below cluster version 3, a
+    // cluster counts as loading until its revision is above 0. So after this restore, it would
+    // never start to serve.
     if lineage.loaded_revision() == Revision::ZERO {
         form_successor(cluster, settings, descent.replaces, bootstrap::STARTUP_TIMEOUT, step).await?;
     } else {
