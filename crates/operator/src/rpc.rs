@@ -1,5 +1,5 @@
-//! Requests that go to a single process and need no client session: for its status or trace events,
-//! for a step of formation, or for a reconfiguration.
+//! Requests that go to a single process and need no client session. Examples are requests for the
+//! process's status, health or trace events, for a step of formation, and for a reconfiguration.
 //!
 //! Many of these requests are *control messages* (`Control`), which the oldest releases don't
 //! support. So the functions check the process's protocol version first.
@@ -367,8 +367,8 @@ impl Connection {
         self.link.profile()
     }
 
-    /// The address of a duplicate process with the same node ID, if such a process has connected
-    /// recently.
+    /// The address of a *namesake*: a second process that has recently claimed the node ID of the
+    /// process at the other end. `None` if the process at the other end has reported no namesake.
     pub(crate) fn namesake(&self) -> Option<SocketAddr> {
         self.link.hello.namesake
     }

@@ -126,7 +126,8 @@ pub async fn scrub(
     Ok(Scrubbed { processes: nodes.iter().map(NodeId::to_string).zip(outcomes).collect() })
 }
 
-/// Starts a scrub on `node`, and polls until the scrub and any repair have ended.
+/// Starts a scrub on `node`, and polls until the scrub and any repair have ended. Gives up if
+/// `node` hasn't reported a running scrub for `REPAIR_TIMEOUT`.
 async fn follow(cluster: &ScopedCluster, node: NodeId, progress: &impl Fn(&str)) -> Outcome {
     let mut report = match ask(cluster, node, &Control::Scrub).await {
         Ok(report) => report,

@@ -3,8 +3,9 @@
 //!
 //! The cluster file may be out of date, and learners may be down, lagging or joining. So this
 //! module first *locates* the learners: it discovers the members, requests each learner's status,
-//! and ranks the learners. It does so at the start, and again whenever no learner could serve a
-//! request. The nearest learner that has caught up is tried first.
+//! and ranks the learners. The nearest learner that has caught up is tried first. The learners are
+//! located again when the ranking may be outdated, for example after no learner could serve a
+//! request.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -197,7 +198,8 @@ impl Source {
         self.fetcher.read_ahead().await;
     }
 
-    /// The learner that has sent the last chunk.
+    /// The learner that gets the next request. After `locate`, this is the best-ranked learner.
+    /// After a successful `fetch`, it is the learner that has sent the chunk.
     pub(crate) fn learner(&self) -> LearnerId {
         self.fetcher.learner()
     }

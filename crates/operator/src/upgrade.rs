@@ -76,9 +76,11 @@ pub async fn upgrade(
         });
     } else {
         report("every member supports the new cluster version");
-        // Commit an empty transaction, to check that the cluster accepts writes. At cluster version
-        // 1, this also makes the learners clear their records of who owns each lease. An older
-        // release may have left those records incomplete, and higher versions depend on them.
+        // Commit an empty transaction, to check that the cluster accepts writes.
+        //
+        // At cluster version 1, applying any slot also clears each learner's table of lease owners.
+        // The tables may differ, because an older release drops them. They must be equal before the
+        // upgrade, because at higher versions the outcome of commands depends on them.
         client.txn(Txn::new()).await.map_err(UpgradeError::Unavailable)?;
         fence(cluster, version).await?;
         report("the acceptors refuse older releases");

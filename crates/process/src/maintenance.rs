@@ -79,7 +79,8 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
         Ok(false)
     }
 
-    /// The files that other reads have found corrupt since the last call. Their repair has begun.
+    /// The files that ordinary reads, outside a scrub, have found corrupt since the last call.
+    /// Their repair has begun.
     #[doc(hidden)]
     fn take_corrupt_files(&mut self, _role: &mut R) -> Vec<String> {
         Vec::new()

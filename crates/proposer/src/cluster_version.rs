@@ -3,9 +3,9 @@
 //! learners must support it (rule S7 of the specification).
 //!
 //! The leader uses the highest version that it knows of, from its own process or from a learner's
-//! subscription. A cluster that was formed by an older release may have no version yet. Such a
-//! cluster moves to version 2 once every learner allows that version, as it would under the older
-//! release.
+//! subscription. A cluster that was formed by an older release may have no version yet. In such a
+//! cluster, the leader moves to version 2 by itself once every learner allows that version. The
+//! older release does the same.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,8 @@ pub(crate) struct HeaderVersion {
     /// learner loses the table if a release that doesn't have it rewrites the learner's state.
     ///
     /// If all have lost the table, no learner can copy it from another. The leader then writes
-    /// version 1 instead of 2 into its batches, which clears the table on all learners.
+    /// version 1 instead of 2 into its batches. Applying such a batch resets the table to empty on
+    /// all learners, after which the table doesn't count as lost.
     are_owners_lost: bool,
 }
 

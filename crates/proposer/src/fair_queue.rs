@@ -1,16 +1,17 @@
 //! Fair scheduling of proposals among tenants, so that a noisy neighbour can't starve the others
 //! (rule A8 of the specification). The code calls a tenant a *caller*.
 //!
-//! The leader's *window* limits the slots and bytes in flight. While the window has space for a
-//! proposal, the proposal passes at once. Once the window is full, proposals wait in one queue per
-//! *flow*, which is usually one tenant. Free slots are then filled by deficit round robin: in each
-//! round, a flow may send one batch's worth of commands, its *quantum*. A flow that uses less than
-//! its quantum never waits here.
+//! The leader's *window* limits the slots and bytes in flight. While the window has space and no
+//! proposal is waiting, a new proposal passes at once. Once the window is full, proposals wait in
+//! one queue per *flow*, which is usually one tenant. Free slots are then filled by deficit round
+//! robin: in each round, a flow may send one batch's worth of commands, its *quantum*. A flow that
+//! uses less than its quantum doesn't wait here.
 //!
 //! A tenant could also delay the others at the learners, which must apply commands in log order.
 //! Even a transaction of a few bytes may take a long time to apply. So learners report the tenants
 //! that send expensive transactions. Each of those tenants gets a [`TxnWindow`], which limits how
-//! many of its transactions may be waiting to be applied.
+//! many of its transactions may be waiting to be applied. As an exception to the rules above, such
+//! a tenant's proposals always go through its queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -43,8 +44,8 @@ pub(crate) enum Admission {
 /// The proposals that wait for their turn.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FairQueue {
-    /// The tenant for each client's network address. Commands without an authenticated user are
-    /// charged to that tenant.
+    /// For each client, the tenant that stands for the client's network address. Commands without
+    /// an authenticated user are charged to that tenant.
     addresses: BTreeMap<ClientId, CallerId>,
     queue: RoundRobin<Flow, Waiting>,
     txn_windows: BTreeMap<CallerId, TxnWindow>,
@@ -209,8 +210,9 @@ impl FairQueue {
         // unanswered proposals, so a queue that drains too slowly would keep growing.
         let is_stale = since + STALE_ROUNDS <= self.resend_round && !is_urgent;
 
-        // A small proposal counts as `CALL_BYTES`, the fixed cost of a request. If `queue_bytes` is
-        // even smaller, it counts as that, or else the queue could accept no proposal at all.
+        // Even a small proposal counts as `CALL_BYTES`, the fixed cost of a request. That minimum
+        // is capped at `queue_bytes`, because a smaller queue could otherwise accept no proposal at
+        // all.
         let bytes = CALL_BYTES.min(tuning.queue_bytes).max(propose.commands.len() as u64);
         let waiting = Waiting { from, propose: propose.clone(), count, bytes, since: self.resend_round };
         if is_stale || bytes > free_bytes || !within_quota(own_bytes, self.queued_bytes(), tuning.queue_bytes)

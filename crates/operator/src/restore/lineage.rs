@@ -4,8 +4,8 @@
 //!
 //! From cluster version 4 on, the cluster records the backup's checksum and the skip in its
 //! lineage. Below version 4, it records only an ID for the restore in progress. That ID is
-//! therefore derived from both the checksum and the skip. This keeps a second run from finishing
-//! the restore with a smaller skip than the first run had.
+//! therefore derived from both the checksum and the skip. A second run must find the first run's
+//! skip to match the ID, and then skips at least as many revisions.
 
 use synod_client::Client;
 use synod_protocol::command::{AdminCommand, Refusal};
@@ -103,8 +103,9 @@ pub(super) async fn begin(
         Err(error) => return Err(error.into()),
     };
 
-    // A restore is in progress under the ID `under_way`. That ID is a hash, so try the likely skips
-    // to see whether it belongs to this backup.
+    // A restore is in progress under the ID `under_way`. The skip can't be read back from that
+    // hash, so try the likely ones: no skip, this run's skip, and a recovery's skip. A match shows
+    // that the restore in progress is of this backup.
     match [0, wanted.skip, RECOVERY_SKIP].into_iter().find(|skip| id_of(wanted.checksum, *skip) == under_way)
     {
         Some(skip) => {

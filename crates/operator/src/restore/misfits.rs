@@ -44,8 +44,8 @@ impl Misfits {
     }
 
     /// Fetches the cluster's current limit on the size of a value, because an operator may have
-    /// raised it. To save requests, this happens only if one of `records` is the first to exceed
-    /// the known limit.
+    /// raised it. To save requests, this happens only if a value in `records` exceeds the known
+    /// limit, and no earlier value has exceeded it.
     pub(super) async fn look_up_limit(
         &mut self,
         client: &Client,

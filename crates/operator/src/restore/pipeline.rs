@@ -3,7 +3,7 @@
 //!
 //! A request that gets no reply is retried, which is safe because the requests are idempotent. Once
 //! the restore has ended, the state machine refuses late duplicates. If the cluster refuses a
-//! request, the restore stops immediately.
+//! request, the restore stops immediately, unless the refusal only concerns the client's session.
 //!
 //! The *window* is the number of bytes that may be in flight. It adapts to the latency of the
 //! replies, as in TCP Vegas. It grows large enough to fill a low-bandwidth link, but stays small
@@ -93,10 +93,10 @@ pub(super) async fn grant(
     for batch in leases.chunks(MAX_IN_FLIGHT_CALLS.get().min(LEASE_BATCH)) {
         let mut skipped = 0;
         while let Err(error) = try_join_all(batch.iter().map(grant)).await {
-            // An earlier release ignores these requests, which looks like a timeout. To tell the
-            // two apart, send a request that every release answers: a compaction to revision 0,
-            // which changes nothing. Give up the second time that this gets a reply while the
-            // leases don't.
+            // A release that can't restore leases ignores these requests, which looks like an
+            // ordinary timeout. To detect such a release, send a request that every release
+            // answers: a compaction to revision 0, which changes nothing. Give up the second time
+            // that the compaction gets a reply while the leases don't.
             skipped += u32::from(error == CallError::Unknown && client.compact(Revision::ZERO).await.is_ok());
             if skipped > 1 {
                 return Err(RestoreError::EarlierRelease);
@@ -127,8 +127,9 @@ pub(super) async fn send(
             progress.wait_before_retry(error).await?;
         }
 
-        // Refill only when the window is half empty, so that requests are sent in bursts. The
-        // requests of a burst share one proposal, and their replies share one message.
+        // Refill only when the window is half empty, or fewer than two requests are in flight. So
+        // requests are sent in bursts. The requests of a burst share one proposal, and their
+        // replies share one message.
         let is_half_empty =
             calls.len() <= MAX_IN_FLIGHT_CALLS.get() / 2 && in_flight_bytes <= progress.window.bytes / 2;
         let may_send = failure.is_none() && (calls.len() < 2 || is_half_empty);

@@ -43,8 +43,8 @@ pub struct Assessment {
     /// The processes whose release is too old to report whether their cluster files and
     /// certificates are usable.
     pub unknown: Vec<String>,
-    /// The members that are doing their job. During a partition, only those on the first of the
-    /// `sides`.
+    /// The members that are doing their job, which excludes acceptors with a full disk. During a
+    /// partition, only the members on the first of the `sides` count.
     #[serde(skip)]
     pub active: Nodes,
 }
@@ -124,9 +124,9 @@ impl Assessment {
     /// Corrects the numbers of tolerated failures in `table`. The table has considered each role on
     /// its own, so its numbers may be higher than those of this assessment.
     pub(super) fn limit(&self, facts: &Facts, table: &mut ClusterStatus) {
-        // Without any running proposer or without any running learner, the cluster tolerates no
-        // failure at all. Keep the acceptors' number then, so that it still shows the margin of
-        // their quorum.
+        // If no proposer or no learner runs, the cluster is down, so `spare.acceptors` is 0 however
+        // many acceptors run. Keep the table's number in that case, so that it still shows how many
+        // acceptors the quorum can lose.
         let up = &facts.members() - &facts.down();
         if proposers(&up).next().is_some() && learners(&up).next().is_some() {
             table.acceptors.more_failures = table.acceptors.more_failures.min(self.spare.acceptors);

@@ -13,8 +13,10 @@ use synod_protocol::{ClusterId, HealthReport, NodeId, Profile, Sightings};
 use crate::scoped_cluster::ScopedCluster;
 
 /// Returns the members at whose addresses another cluster answers, each with the reason. These
-/// members count as down. The result omits a proposer or learner that merely still belongs to the
-/// cluster from before a restore: `Belonging::problem` reports those.
+/// members count as down.
+///
+/// After a restore, a proposer or learner may still belong to the old cluster. Such a process isn't
+/// returned here, because `Belonging::problem` reports it.
 pub(super) fn taken_addresses(
     cluster: &ScopedCluster,
     found: &[(NodeId, &Profile)],

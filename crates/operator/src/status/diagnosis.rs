@@ -43,7 +43,7 @@ pub struct Diagnosis {
     /// Which sites may be lost. Absent if no member has a site.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sites: Option<SiteTolerance>,
-    /// The slow disks, processes and links, and the broken links.
+    /// The slow disks, processes and links, the broken links, and the processes that timed out.
     pub slow: Vec<Finding>,
     /// The duration of each process's slowest recent disk sync, in microseconds.
     pub recent_sync_us: BTreeMap<String, u64>,
@@ -58,7 +58,8 @@ pub struct Diagnosis {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub scrubs: BTreeMap<String, ScrubReport>,
-    /// The warnings of healthy processes, each with the names of the processes that report it.
+    /// The warnings that don't make a process unhealthy, each with the names of the processes that
+    /// report it.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub warnings: BTreeMap<String, Vec<String>>,

@@ -26,7 +26,8 @@ pub(super) struct Disks {
     pub(super) signs: BTreeMap<String, String>,
     /// The newest rosters that any acceptor has recorded.
     pub(super) rosters: Rosters,
-    /// The acceptors that answer, with their disks. This includes the acceptors of a next roster.
+    /// The acceptors that answer, with their disks. This includes the acceptors of a next roster,
+    /// but no acceptor whose disk was found to be rolled back.
     pub(super) voters: Vec<Voter>,
 }
 
@@ -79,8 +80,9 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
         rosters.merge(&state.rosters);
     }
 
-    // If discovery has found a newer roster than the acceptors report, their information is
-    // outdated. So ignore any next roster that they have voted for.
+    // `cluster.members` is the number of the newest roster that this command has found. If the
+    // acceptors report an older roster, ignore any next roster (`heir`) that they have voted for,
+    // because that vote is outdated too.
     if rosters.now.number < cluster.members {
         rosters.heir = None;
     }

@@ -60,9 +60,9 @@ impl Facts {
         }
     }
 
-    /// Copies the facts that a monitor's frequent polls don't collect from `full`, the result of a
-    /// complete poll. These facts are the processes of other clusters, the acceptors with replaced
-    /// or rolled-back disks, and any unfinished reconfiguration.
+    /// Copies some facts from `full`, the result of a complete poll, because a monitor's frequent
+    /// polls don't collect them. These facts are the processes of other clusters, the acceptors
+    /// with replaced or rolled-back disks, and any unfinished reconfiguration.
     pub(crate) fn add_identities(&mut self, full: &Facts) {
         let has_sign = |node: &NodeId| full.disks.iter().any(|it| it.signs.contains_key(&node.to_string()));
         for node in full.excluded.iter().filter(|node| full.foreign.contains(node) || has_sign(node)) {
@@ -166,8 +166,8 @@ impl Facts {
         has_its_part && is_able && !self.excluded.contains(&node)
     }
 
-    /// Whether the cluster could depend on the working member `node` if another member failed. That
-    /// includes being able to restart.
+    /// Whether the cluster could depend on the working member `node` if another member failed. For
+    /// example, `node` must be able to restart.
     fn is_reliable(&self, node: NodeId, table: &ClusterStatus, topology: &Topology<'_>) -> bool {
         let files = self.reports.get(&node).and_then(|report| report.files.as_ref());
         if files.is_some_and(|files| files.peer_certificate.is_some())
@@ -182,9 +182,9 @@ impl Facts {
         let is_unreliable = self.has_trouble(node, TroubleKind::Unreliable);
         match self.status(node) {
             Some(Status::Acceptor(acceptor)) => {
-                // An acceptor reports `Unreliable` if its vote doesn't count. During an election
-                // that may be true of every acceptor, so the report matters only while there is a
-                // leader.
+                // An acceptor reports `Unreliable` if its vote doesn't count. Without a leader to
+                // receive the votes, every acceptor may report that. So the report matters only
+                // while there is a leader.
                 let has_no_vote = is_unready || (is_unreliable && table.leader.is_some());
                 table.acceptors.behind.iter().all(|it| it.id != name) && (acceptor.full || !has_no_vote)
             }

@@ -81,7 +81,8 @@ pub struct Problem {
     pub impact: Impact,
     /// The kind of the problem.
     pub kind: ProblemKind,
-    /// The affected processes. It is empty for a problem of the whole cluster.
+    /// The affected processes. The list is empty for a problem of the whole cluster, and for some
+    /// problems that name the affected processes only in `text`.
     pub nodes: Vec<String>,
     /// A human-readable description.
     pub text: String,

@@ -120,8 +120,8 @@ impl<'a> Topology<'a> {
         let alive =
             &Nodes::from_iter(survivors.iter().copied().filter(|it| self.can_rejoin(*it, &survivors)));
 
-        // A learner can serve reads if it reaches a quorum itself, or if it reaches another learner
-        // that does, and that relays its quorum reads.
+        // A learner can serve reads if it reaches a quorum. It can also have its quorum reads
+        // relayed by a linked learner that reaches a quorum.
         let can_read = |learner| {
             learners(alive)
                 .any(|it| (it == learner || self.is_linked(learner, it)) && self.reaches_quorum(it, alive))

@@ -66,9 +66,10 @@ impl<'a> UnfinishedChange<'a> {
         let disks = roster.disks.iter().map(|(id, disk)| (*id, *disk));
         let mut absent: Vec<Voter> = disks.filter(|voter| !self.voters.contains(voter)).collect();
 
-        // An acceptor runs with only one disk at a time. Restarting it with this roster's disk
-        // could cost the other roster its quorum. So prefer to name acceptors that don't have this
-        // conflict.
+        // An absent disk may belong to an acceptor that is running with its disk of the `other`
+        // roster. An acceptor runs with only one disk at a time, so switching disks could cost the
+        // `other` roster its quorum. Name such an acceptor only if that roster can spare one, or if
+        // the remaining absent acceptors are too few.
         let is_free = |(id, _): &Voter| {
             self.spare(other) > 0
                 || other.disks.get(id).is_none_or(|disk| !self.voters.contains(&(*id, *disk)))

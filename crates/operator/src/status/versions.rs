@@ -20,7 +20,7 @@ use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
 
 /// The release to show for a gateway that doesn't name one in its *card*, the record with which it
-/// registers at the learners. Only this release sends such cards.
+/// registers at the learners. Only release 0.1.0 sends such cards.
 const UNNAMED_RELEASE: &str = "0.1.0";
 
 /// The cluster version, and the release of each process and gateway that has answered.

@@ -62,8 +62,8 @@ impl Network {
 
     fn on_hello(&mut self, now: Duration, caller: Caller) {
         // A process sometimes dials its own ID, to find out whether a duplicate of it is running
-        // (`send_self_check`). If this hello is from such a check, it has only come back to its
-        // sender.
+        // (`send_self_check`). If this process has sent this hello itself, the check has found no
+        // duplicate. So close the connection without a reply.
         if caller.hello.from == self.node && self.handshakes.has_dialed(caller.hello.call, self.node) {
             return self.close(caller.connection);
         }
@@ -106,7 +106,7 @@ impl Network {
         let dials = self.cluster().dials(from, self.node);
         let is_served = match from {
             NodeId::Learner(_) => dials,
-            // With TLS, the caller needn't be listed yet. Its certificate is proof enough, because
+            // With TLS, the caller needn't be listed yet. Only proposers get past `dials` here, and
             // a proposer's certificate is issued only to a process that is meant to be a member.
             NodeId::Acceptor(_) | NodeId::Proposer(_) => {
                 dials && (self.is_listed(from) || self.has_certificates())
@@ -120,8 +120,8 @@ impl Network {
         } else if needs_cluster && (self.adoption.adopted().is_none() || self.is_yielding) {
             Err(HandshakeRefusal::NotReady { refused_by })
         } else if self.is_listed(from) {
-            // The connection limit doesn't apply to members, because they are few and the cluster
-            // needs them.
+            // The connection limit doesn't apply to listed callers, because they are few and the
+            // cluster needs its members.
             Ok(())
         } else if self.peers.guests() as u64 >= self.file.tuning.connections {
             Err(HandshakeRefusal::Full { refused_by })

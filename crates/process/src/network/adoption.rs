@@ -7,13 +7,14 @@
 //!
 //! After each start, a proposer or learner takes part in nothing until it has *adopted* a cluster.
 //! `neighbours.rs` says which cluster it intends to join. The process adopts that cluster once a
-//! Phase-1 quorum of the cluster's newest roster claims to belong to it. The process needs such a
-//! quorum for anything it does anyway. Also, if the same acceptors were formed twice, only one of
-//! the two clusters can have a majority.
+//! Phase-1 quorum of the cluster's newest roster claims to belong to it. This wait costs little,
+//! because elections and quorum reads need such a quorum anyway. And it prevents a split: if the
+//! same acceptors were formed twice, only one of the two clusters can have a majority.
 //!
-//! There is a shortcut for a process whose data already names its cluster. It adopts that cluster
-//! as soon as one acceptor reports a live leader, because a leader has such a quorum. So a learner
-//! that restarts during a partial partition can still serve, with a peer relaying for it.
+//! There is a shortcut for a process whose data already names its cluster. The process adopts that
+//! cluster as soon as one acceptor reports a live leader, because a leader has such a quorum. So a
+//! learner that restarts and reaches only a minority of the acceptors can still serve. Another
+//! learner then relays its quorum reads.
 //!
 //! # Early clients
 //!
@@ -29,7 +30,9 @@
 //! example, if a2 once reported position 500 and reconnects with 400, it has lost votes.
 //!
 //! Copies of a data directory have the same disk ID. They are told apart by their *starts*: each
-//! time that a server starts, it adds a random ID to a list in its directory.
+//! time that a server starts, it adds a random ID to a list in its directory. For example, if a
+//! directory with the starts `1, 2` is copied and both are started, their lists become `1, 2, 3`
+//! and `1, 2, 9`.
 
 use std::collections::BTreeMap;
 

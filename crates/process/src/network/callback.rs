@@ -7,9 +7,9 @@
 //! learners change votes and truncate the log, so they must count only if they come from a process
 //! at the member's address.
 //!
-//! All callers with the same ID share one callback to each address, and callbacks are rate-limited.
-//! So a flood of impostors can't cause a flood of callbacks, and can't delay the real member's
-//! attempt.
+//! Callbacks are rate-limited, so a flood of impostors can't cause a flood of callbacks. One
+//! callback verifies up to `MAX_CALLBACK_DIALS` callers with the same ID, so the real member
+//! doesn't wait for a separate callback for each impostor.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -159,8 +159,8 @@ impl Callbacks {
     ) -> Option<(Caller, Verification)> {
         let mut one = self.waiting.remove(&connection)?;
         one.addresses.retain(|other| other != address);
-        // Assume that a reply is a denial. If the reply does confirm the attempt, the flag isn't
-        // used.
+        // Any reply sets this flag. The flag is read only if no address has confirmed the attempt,
+        // and in that case every reply was a denial.
         one.is_denied |= confirmed.is_some();
 
         if confirmed.is_some_and(|confirmed| confirmed.contains(&one.caller.hello.call)) {

@@ -5,15 +5,16 @@
 //! # Addresses and timeouts
 //!
 //! A node may have several addresses. Only one of them gets a hello at a time, beginning with the
-//! address in the cluster file. Two addresses may lead to the same process, and its second
-//! connection would replace the first. The other addresses only get a request for their roster, to
-//! see whether they are alive. If one of them replies, the pending hello's timeout is shortened,
-//! and the address that replied is dialed next. So a dead address costs little time.
+//! address in the cluster file. Two hellos at once could reach the same process, which would then
+//! drop the first connection in favour of the second. The other addresses only get a request for
+//! their roster, to see whether they are alive. If one of them replies, the pending hello's timeout
+//! is shortened, and the address that replied is dialed next. So a dead address costs little time.
 //!
 //! A hello may also be lost at a live address: a host that loses power forgets the hellos that it
 //! has received, without notifying their senders. So while a hello is overdue, this process
 //! regularly requests the roster from all addresses of that node, including the hello's own
-//! address. A reply shortens the timeout.
+//! address. A reply shows that the node is up. The hello's timeout is then shortened, so that a new
+//! hello is sent sooner.
 //!
 //! # Which peers are used
 //!
@@ -135,9 +136,9 @@ impl Network {
     pub fn unlisted_members(&self, file: Option<&synod_protocol::Cluster>) -> Vec<NodeId> {
         let is_listed = |node: NodeId, recorded: &str| {
             let Some(listed) = file.unwrap_or(&self.file).address(node) else { return false };
-            // If the file and the roster have different addresses, either may be outdated. So if
-            // this process dials the node, it trusts the file unless it is connected to the node at
-            // another address.
+            // If the file and the roster have different addresses, either may be outdated. For a
+            // node that this process dials, the file's address counts as wrong only if the node is
+            // connected at another address. For any other node, the roster is taken to be right.
             let may_work = |dial: &Dial| dial.address == listed || !self.is_connected(node);
             listed == recorded || self.dials.get(&node).is_some_and(may_work)
         };
@@ -176,8 +177,8 @@ impl Network {
         purpose: Purpose,
     ) {
         let timeout = match purpose {
-            // A callback verifies inbound connections whose senders are waiting with the normal
-            // timeout. So the callback must end well before that.
+            // The peer whose connection is being verified waits only `hello_timeout` for its reply.
+            // So the callback must end well before that.
             Purpose::Callback(_) => self.hello_timeout() / 2,
             Purpose::Link(_) | Purpose::Stop | Purpose::SelfCheck | Purpose::Members => self.hello_timeout(),
         };
@@ -451,8 +452,8 @@ impl Network {
         self.fail(now, to, connection, DialError::Refused(why));
     }
 
-    /// Whether the process at `address` is an old acceptor that was replaced but still runs. That
-    /// is so if the member has another address, and no known roster has this process's disk.
+    /// Whether the acceptor at `address` is an old one that was replaced but still runs. That is so
+    /// if the member `node` has another address, and no known roster has the disk in `identity`.
     fn is_replaced_acceptor(&self, node: NodeId, address: &str, identity: NodeIdentity) -> bool {
         let (NodeId::Acceptor(id), Some(disk)) = (node, identity.disk) else { return false };
         let reported = self.adoption.rosters_of(identity.cluster);
@@ -589,9 +590,10 @@ impl Network {
     /// Checks for a duplicate after a link to `peer` has opened. If there is a duplicate, the new
     /// link may have displaced the duplicate's own link to `peer`.
     fn check_for_duplicate(&mut self, now: Duration, peer: NodeId) {
-        // Check only if `peer` is an acceptor at its address in the roster. Otherwise this process
-        // may belong to a copy of the whole cluster that runs at other addresses. Such a copy
-        // doesn't compete with the original, and so needn't yield.
+        // Check only if `peer` is an acceptor that was reached at its address in the roster.
+        // Otherwise this process may belong to a copy of the whole cluster that runs at other
+        // addresses. The check would then find this process's counterpart in the original cluster.
+        // But the two connect to different acceptors, so neither needs to yield.
         let dialed = &self.dials[&peer].address;
         if matches!(peer, NodeId::Acceptor(_))
             && self.membership.rosters().now.addresses.get(&peer) == Some(dialed)

@@ -44,8 +44,9 @@ pub(super) struct Membership {
     /// The address at which each member last answered. That may be the cluster file's address
     /// instead of the roster's.
     reached: BTreeMap<NodeId, String>,
-    /// Used when this acceptor is being removed. For each other acceptor: the number of the newest
-    /// roster without this acceptor that the other has reported as being in effect.
+    /// Used when this acceptor is being removed. Another acceptor confirms the removal by reporting
+    /// that a roster without this acceptor is in effect. This map has the highest such roster
+    /// number from each acceptor.
     confirmed_removals: BTreeMap<AcceptorId, u64>,
     /// Whether this process has been a member since its start.
     was_member: bool,

@@ -72,8 +72,9 @@ impl Neighbours {
     }
 
     /// The cluster that answers for `node` at `address`, provided that the cluster's name is known.
-    /// The name arrives only in an *introduction*, a description of the cluster that older releases
-    /// don't send. Without one, a refused connection doesn't show which cluster refused it.
+    /// A known name shows that the cluster has sent an *introduction*, a description of itself that
+    /// accompanies even a refusal. Older releases send none, so their refusals don't show which
+    /// cluster has answered.
     pub(super) fn introduced_at(&self, node: NodeId, address: &str) -> Option<ClusterId> {
         self.sightings.at(node, address).filter(|cluster| cluster.name.is_some()).map(|cluster| cluster.id)
     }

@@ -1,8 +1,9 @@
 //! Tracks the open connections, at most one for each node, and detects failures on them.
 //!
-//! This process regularly pings the *listed* nodes, which are the members and the observers in the
-//! cluster file ([`Keepalive`]). The role's timeouts are derived from the measured round trips. It
-//! doesn't ping clients and other observers, which send pings themselves.
+//! A node is *listed* if it is a member, or an observer that the cluster file names. This process
+//! regularly pings the listed nodes ([`Keepalive`]). The role's timeouts are derived from the
+//! measured round trips. This process doesn't ping clients and other observers, which send pings
+//! themselves.
 //!
 //! This module also tracks the [transfers](synod_protocol::transport#transfers) of all peers. A
 //! *transfer* is a large message that is still arriving over a slow link. It counts as a sign of
@@ -56,7 +57,8 @@ pub(super) struct Peers {
     grid: Option<Grid>,
     /// The round trips that the role's timeouts were computed from.
     round_trips: RoundTrips,
-    /// Whether members have changed or connected since the last pong.
+    /// Whether the set of listed nodes was updated, or a listed node has connected, since the last
+    /// pong.
     have_changed: bool,
 }
 
@@ -220,8 +222,9 @@ impl Peers {
             && keepalive.next_poll() >= now + STEADY_PING_INTERVAL
         {
             // This link's round trips are steady, so it is pinged at the long interval. Align all
-            // such links to one coarse grid, so that a single wake-up pings them all. This never
-            // delays a ping.
+            // such links to one coarse grid, so that a single wake-up pings them all. The next
+            // instant of the coarse grid is at most one long interval away, rounded up to `grid`,
+            // so no ping is delayed.
             let round = grid.coarser_than(STEADY_PING_INTERVAL).next(now);
             // Subtract 1 µs, because `next_poll` rounds up to the first grid instant strictly after
             // the given time. The result is then exactly `round`.

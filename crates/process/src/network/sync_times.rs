@@ -1,10 +1,11 @@
 //! Measures and reports slow disk syncs, so that peers extend their timeouts instead of treating a
 //! slow acceptor as failed.
 //!
-//! An acceptor can't reply while it syncs. Its peers could measure that delay with their pings, but
-//! only under steady writes, and too late. So the acceptor measures its own syncs. After a slow
-//! sync, it first reports the duration, and then sends the votes that waited for that sync. A disk
-//! that hangs never finishes its sync, so it causes no report, and no timeout is extended.
+//! An acceptor can't reply while it syncs. Its peers' pings would show that delay only if they
+//! happened to arrive during a sync, and only after the peers had already waited. So the acceptor
+//! measures its own syncs. After a slow sync, it first reports the duration, and then sends the
+//! votes that waited for that sync. A disk that hangs never finishes its sync, so it causes no
+//! report, and no timeout is extended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

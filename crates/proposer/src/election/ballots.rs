@@ -1,4 +1,5 @@
-//! The Paxos core, part 7: a proposer picks its ballot.
+//! The Paxos core, part 7: a proposer picks its ballot. The parts are listed in
+//! `crates/protocol/src/paxos.rs`.
 //!
 //! A proposer never uses a ballot twice (S5). Otherwise it could propose two values for one slot in
 //! the same ballot. It may start a ballot at any time without harming safety, so the decision when

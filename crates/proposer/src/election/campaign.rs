@@ -23,8 +23,8 @@ const FAR_HEARTBEATS: u64 = 3;
 /// Phase 1 of one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Phase1 {
-    /// The ballot. This field is only a copy, so changing it doesn't change the ballot of the
-    /// Prepares.
+    /// The ballot of this campaign. Treat it as read-only: the Prepares use a private copy, which
+    /// doesn't follow changes to this field.
     pub ballot: Ballot,
     /// The newest roster that is known to be in effect, and the next roster if a promise has
     /// reported one. A quorum of each must promise (rule M5 of the specification). If promises
@@ -44,9 +44,10 @@ pub(crate) struct Rerun {
     /// The highest floor that an acceptor has reported.
     pub(crate) floor: Slot,
     /// The acceptors whose promises the new Phase 1 ignores, because their copy of a needed slot is
-    /// corrupt. Their promises would report the slot as chosen, so Phase 1 wouldn't collect the
-    /// other acceptors' votes, which contain the value. Ignoring a promise is safe, because the
-    /// network could have lost it too.
+    /// corrupt. The leader must recover that slot's value from the other acceptors' votes. But a
+    /// promise from an excluded acceptor would report the slot as chosen, and Phase 1 collects no
+    /// votes for chosen slots. Ignoring a promise is safe, because the network could have lost it
+    /// too.
     pub(crate) excluded: BTreeSet<AcceptorId>,
 }
 

@@ -2,10 +2,10 @@
 //!
 //! The proposer has sent a Prepare to every acceptor. It becomes the leader once it has complete
 //! promises from a Phase-1 quorum. In each slot that isn't known to be chosen, it must then propose
-//! the value of the reported vote with the highest ballot (S4). Part 9 computes those values.
+//! the value of the reported vote with the highest ballot (S4). `safe_value.rs` computes those
+//! values. All parts of the core are listed in `crates/protocol/src/paxos.rs`.
 //!
-//! Here is an example, unrelated to that of part 6. a2 and a3 promise the ballot `6.p3`, and a1
-//! doesn't answer:
+//! In this example, a2 and a3 promise the ballot `6.p3`, and a1 doesn't answer:
 //!
 //! | | held prefix | slot 7 | slot 8 | slot 9 | slot 10 |
 //! |---|---|---|---|---|---|
@@ -78,7 +78,8 @@ pub struct Phase1Result {
     pub inheritance: Inheritance,
     /// The rosters in which the leader counts votes.
     pub rosters: Rosters,
-    /// The disks' positions. A disk below its position was rolled back, and isn't counted (S12).
+    /// The highest known position of each acceptor's disk. A disk that reports a lower position was
+    /// rolled back, and isn't counted (S12).
     pub positions: DiskPositions,
 }
 

@@ -213,8 +213,8 @@ impl PreVote {
             self.resolve = PreVoteStage::Watching;
             effects.cancel_timer(Timer::Stand);
         } else if times.election_jitter_ms < max_ms {
-            // The maximum delay grows with the measured round trips. An acceptor that was only
-            // paused can make them seem far too long.
+            // The maximum delay is derived from the measured round trips. An acceptor that was
+            // paused for a while inflates them, so the running backoff may be far too long.
             self.start_backoff(times.election_jitter_ms, Precedence::Equal, effects);
         }
     }
