@@ -14,8 +14,8 @@
 //!
 //! The leader learns of the successor's ballot like any other higher ballot, and steps down. If
 //! that doesn't happen in time, the leader resumes serving. A handover can't violate safety,
-//! because it only determines when Phase 1 begins. A proposal that was refused is never also held,
-//! so a client can safely retry it.
+//! because it only determines when Phase 1 begins. A proposer that refuses a proposal keeps no copy
+//! of it. So the refused proposal can't take effect later, and the client can safely retry it.
 //!
 //! The leader may also hand over without an operator's request. For this purpose, each proposer
 //! that could take over (a *candidate*) sends the leader regular reports. They contain its
@@ -70,15 +70,16 @@ pub(crate) struct Situation {
     pub(crate) ballot: Ballot,
     /// Whether this proposer is the leader of `ballot`.
     pub(crate) leads: bool,
-    /// The number of acceptors that this proposer reaches; `None` if they couldn't elect it now.
+    /// The number of acceptors that this proposer reaches. It is `None` during Phase 1. During a
+    /// pre-vote, it is `None` unless those acceptors form both a Phase-1 and a Phase-2 quorum.
     pub(crate) acceptors: Option<usize>,
     /// The number of acceptors that report another proposer as the live leader.
     pub(crate) acceptors_with_leader: usize,
     /// The number of member learners that are connected to this proposer and able to answer
     /// clients.
     pub(crate) learners: usize,
-    /// The handicap that this proposer has because of its learners. The healthiest learner
-    /// determines it.
+    /// The handicap that results from the state of the connected learners. The healthiest of those
+    /// learners determines it.
     pub(crate) handicap: Handicap,
     pub(crate) is_reconfiguring: bool,
     pub(crate) backlog: Backlog,
@@ -123,13 +124,14 @@ enum Step {
     #[default]
     Idle,
     /// The leader waits for `to` to reply that it is ready. If that fails, the leader tries the
-    /// `others` in order. If the leader hands over because it is slow, `delay_ms` is its delay.
-    /// Otherwise `delay_ms` is 0.
+    /// `others` in order. `delay_ms` is sent to the successor, which uses it to check whether the
+    /// handover has helped. It is the leader's delay if the leader hands over because it is slow,
+    /// and otherwise 0.
     Offering { to: ProposerId, others: Vec<ProposerId>, delay_ms: u64 },
     /// The leader redirects proposals to `to`, and waits for that proposer's ballot. If the ballot
     /// doesn't arrive, the leader tries the `others`.
     Redirecting { to: ProposerId, others: Vec<ProposerId> },
-    /// The successor holds these proposals until it leads. The number is their size in bytes.
+    /// The successor holds these proposals until it leads. The `u64` is their total size in bytes.
     Holding(Vec<(NodeId, Propose)>, u64),
 }
 
@@ -168,8 +170,9 @@ impl Handover {
     }
 
     /// The ticks that this proposer waits before it campaigns, to give fitter proposers a head
-    /// start. Each level of its handicap adds twice the maximum election backoff. With the default
-    /// timeouts, the wait is 3 ticks for low-bandwidth links, and 7 ticks without a learner.
+    /// start. Each `degree` of its handicap adds twice the maximum election backoff. With the
+    /// default timeouts, the wait is 3 ticks for low-bandwidth links, and 7 ticks without a
+    /// learner. The result is `u64::MAX` until `abstain_ticks` has run out.
     ///
     /// A handicap delays the campaign, but doesn't prevent it. Even if no proposer is fit, the
     /// cluster needs a leader so that members can be replaced.
@@ -190,9 +193,10 @@ impl Handover {
         self.link_probe.on_reply(from, number, bytes, effects);
     }
 
-    /// How early this proposer, `own`, should campaign now that the leader of the ballot `silent`
-    /// is silent. The result depends on how its priority compares with the priorities of the other
-    /// proposers, not counting that leader.
+    /// How early this proposer should campaign after the leader has fallen silent. `own` is this
+    /// proposer's id, and `silent` is that leader's ballot. The result depends on how this
+    /// proposer's priority compares with the priorities of the other proposers, not counting that
+    /// leader.
     pub(crate) fn precedence(&self, own: ProposerId, silent: Ballot, rosters: &Rosters) -> Precedence {
         let priority = |id| self.placement.priority(id);
         let rivals = rosters.now.proposers().filter(|id| *id != own && *id != silent.proposer);
@@ -339,7 +343,8 @@ impl Handover {
             MoveReply::Moved(situation.id)
         } else {
             let mut all = self.successors(situation);
-            // A proposer with a greater handicap would soon hand leadership back.
+            // Skip the proposers whose handicap is worse than this leader's, because they would
+            // soon hand leadership back.
             let handicap = self.handicap(situation.handicap);
             all.retain(|id| to.is_none_or(|to| to == *id) && self.succession.handicap_of(*id) <= handicap);
             self.requester = Some(from);
@@ -411,8 +416,8 @@ impl Handover {
         effects.set_named_timer(TIMEOUT, Delay::exactly(timeout_ms));
     }
 
-    /// The usual round-trip time from a candidate to a quorum of acceptors. The candidate's report
-    /// is capped, because it may be implausibly large.
+    /// The usual round-trip time from a candidate to a quorum of acceptors, as the candidate has
+    /// reported it. The time is capped, so that an implausible report can't cause a very long wait.
     fn distance_ms(&self, candidate: ProposerId, situation: &Situation) -> u64 {
         self.succession.round_trip_ms(candidate).min(10 * situation.times.patience_ms())
     }

@@ -1,6 +1,6 @@
 //! Admission of proposals into the leader's pipeline, which batches commands and assigns them
-//! slots. A proposal is refused (backpressure), waits in the fair queue, or enters the pipeline at
-//! once.
+//! slots. A proposal is refused (backpressure), enters the pipeline at once, or waits in the *fair
+//! queue*. That queue shares the pipeline's capacity among the tenants.
 //!
 //! This file also drops commands that would expire a lease while a renewal of that lease is being
 //! held up.
@@ -51,7 +51,8 @@ impl Intake {
 
         // Learners propose the commands that expire leases. Drop such a command if a renewal of the
         // lease is queued, or is about to be retried. Otherwise the expiry could reach the log
-        // first, although the holder renewed in time.
+        // first, although the holder renewed in time. On slow disks, a leader that has just begun
+        // or resumed drops the expiries of all leases (see `write_stall.rs`).
         let mut propose = propose;
         let rest;
         let is_from_learner = matches!(from, NodeId::Learner(_));

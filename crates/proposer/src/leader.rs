@@ -60,8 +60,8 @@ const MAX_REPEATED_BYTES: u64 = 16 << 10;
 /// The leader of a ballot that has completed Phase 1.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leader {
-    /// The ballot. This field is only a copy, so changing it doesn't change the ballot of the
-    /// Accepts.
+    /// The ballot. The pipeline has its own copy for the Accepts, so changing this field doesn't
+    /// change their ballot.
     pub ballot: Ballot,
     /// Phase 2: the queue of commands, the slots in flight, and the chosen prefix.
     pub pipeline: Pipeline,
@@ -113,7 +113,7 @@ impl Leader {
     }
 
     /// Resumes leading in the same ballot, after this leader had stepped down for lack of a quorum.
-    /// Stepping down cancelled its timers.
+    /// Stepping down cancelled the leader's timers, so the state that tracks them is reset.
     pub(crate) fn resume(&mut self, tuning: &Tuning, effects: &mut Out) {
         info!(ballot = %self.ballot, "its quorum answers again: resumes");
         self.progress.restart_periods();
@@ -207,7 +207,7 @@ impl Leader {
     }
 
     /// Removes chosen values from memory once neither lagging acceptors nor the late learners need
-    /// them.
+    /// them. If memory is short, also removes values that an active acceptor holds.
     fn evict_retained(&mut self, tuning: &Tuning) {
         let held_by_all = self.rosters().all().map(|roster| self.progress.held_by_all(roster)).min();
         // No acceptor needs slots below the floor, even if it doesn't know the floor yet.
@@ -334,9 +334,9 @@ impl Leader {
             first,
             values: self.pipeline.retained_run(first, max_bytes),
             withheld_bytes: 0,
-            // Learners use the free space to write a checkpoint, which allows log truncation,
-            // before the acceptors' disks are full. At zero, they also stop asking the acceptors to
-            // keep slots for snapshots in transit.
+            // With this number, learners can write a checkpoint, and so allow log truncation,
+            // before the acceptors' disks are full. If it is zero, a learner that is sending a
+            // snapshot also stops asking the acceptors to keep the slots that follow the snapshot.
             room_bytes: self.progress.quorum_free_bytes(),
         };
         if self.needs_checkpoints() {
@@ -415,11 +415,11 @@ impl Leader {
         }
     }
 
-    /// Handles [`Timer::Check`]. If a period of the quorum check has ended, checks that a quorum of
-    /// acceptors has replied during that period.
+    /// Handles [`Timer::Check`]. A quorum of acceptors must reply in each *period*, which lasts
+    /// about an election timeout. If a period has ended, checks that a quorum has replied.
     ///
     /// `has_learner` says whether a member learner is subscribed. The check also fails if it is
-    /// false for several periods in a row. Always pass true to turn that part off.
+    /// false for several periods in a row. To lead even without a learner, always pass true.
     ///
     /// # Errors
     /// If the leader should step down.
@@ -435,8 +435,8 @@ impl Leader {
 
         let rosters = self.reconfig.rosters();
         let mut voters = self.progress.end_period(tuning.times);
-        // An acceptor that hasn't replied yet counts as alive during a transfer. Its first reply
-        // may be queued behind a large promise that is still arriving.
+        // An acceptor that hasn't replied yet counts as alive during a transfer. The transfer may
+        // be its own large Promise, behind which its first reply is queued.
         for (&acceptor, &disk) in rosters.all().flat_map(|roster| &roster.disks) {
             if self.healing.has_transfer(acceptor) && !self.progress.has_replied(acceptor) {
                 voters.push((acceptor, disk));
@@ -451,10 +451,9 @@ impl Leader {
 
     // Healing.
 
-    /// Runs one tick of healing. Returns true if Phase 1 must run again, which has two possible
-    /// causes:
+    /// Runs one round of healing. Returns true if Phase 1 must run again, for one of these reasons:
     ///
-    /// - Healing needs a chosen value that no active acceptor can supply.
+    /// - Healing needs a chosen value that no reachable acceptor holds, or that no holder can read.
     /// - An acceptor has truncated slots that this leader doesn't know to be chosen.
     pub fn heal(&mut self, tuning: &Tuning, effects: &mut Out) -> bool {
         let active: Vec<AcceptorId> = self
@@ -569,7 +568,7 @@ impl Leader {
         self.reconfig.extra_roster()
     }
 
-    /// Whether a reconfiguration is in progress, and its roster hasn't taken effect yet.
+    /// Whether a reconfiguration is in progress, and the next roster hasn't taken effect yet.
     pub(crate) fn is_reconfiguring(&self) -> bool {
         self.reconfig.next_roster().is_some()
     }
@@ -773,7 +772,7 @@ impl Leader {
 
     /// The acceptors and learners that are in working order. An acceptor must be caught up, and
     /// have free space. A learner must be subscribed, and must have synced every slot below the
-    /// floor.
+    /// floor, because it couldn't get those slots from the acceptors again after a restart.
     pub(crate) fn usable_members(&self, reports: &LearnerReports, subscribers: &Subscribers) -> Vec<NodeId> {
         let writable = self.caught_up_acceptors().filter(|id| self.full_acceptors().all(|full| full != *id));
         let can_replay =

@@ -24,9 +24,10 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
-    /// Handles a `Settle` request: a read is waiting for `slot` to be chosen, because some acceptor
-    /// voted on that slot under an earlier leader. If this proposer leads, it fills the log with
-    /// no-ops up to that slot.
+    /// Handles a `Settle` request. A quorum read waits until the highest slot on which it saw a
+    /// vote is chosen. If that vote is from an earlier leader, the current leader may have nothing
+    /// to propose for the slot. So if this proposer leads, it fills the log with no-ops up to
+    /// `slot`.
     pub(crate) fn on_settle(&mut self, slot: Slot, config: &Config) {
         if let Phase::Leading(leader) = self {
             leader.pipeline.settle(slot, &config.tuning);
@@ -80,8 +81,8 @@ impl Phase {
         match self {
             Phase::Leading(leader) => leader.extra_roster(),
             // If an earlier campaign found a next roster, stay connected to its members, because
-            // the next campaign will need their promises too. Connecting to a distant member only
-            // then could take longer than the timeout of Phase 1.
+            // the next campaign will need their promises too. If that campaign had to connect to a
+            // distant member first, its Phase 1 could time out.
             Phase::PreVote(_) | Phase::Preparing(_) => {
                 election.unfinished_roster(&known.now).or(known.heir.as_ref().map(|(_, next)| next))
             }

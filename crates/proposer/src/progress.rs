@@ -6,8 +6,9 @@
 //! specification). Replies from a disk that was rolled back to an older copy are ignored (rule
 //! S12).
 //!
-//! The quorum check divides time into *periods* of about an election timeout. An acceptor is
-//! *active* if it has replied in the current period or the previous one.
+//! The quorum check divides time into *periods*, in each of which a quorum must reply. A period
+//! lasts at most an election timeout. An acceptor is *active* if it has replied in the current
+//! period or the previous one.
 //!
 //! The tracker also computes how much free disk space a Phase-2 quorum has, because each slot needs
 //! the votes of such a quorum. The leader sends this amount to the learners, so that they write
@@ -31,9 +32,10 @@ struct Progress {
     position: u64,
     /// The highest held prefix reported for this disk.
     held: Slot,
-    /// The version of the newest rosters that this disk has recorded. It is `None` while the
-    /// acceptor is disconnected, and until its next reply. That keeps the leader from waiting for a
-    /// removed acceptor, which has stopped and will never confirm the new roster.
+    /// The version of the newest rosters that this disk has recorded. It is `None` from a
+    /// disconnection until the acceptor's next reply. A reconfiguration waits for the acceptors
+    /// whose version is old. It must not wait for a removed acceptor that has stopped, and so will
+    /// never confirm the new roster.
     roster_version: Option<RosterVersion>,
     /// The disk's free space for votes, in bytes, according to the latest reply. 0 if the disk is
     /// full.
@@ -271,9 +273,10 @@ impl ProgressTracker {
         self.acceptors.get(&acceptor).is_some_and(Progress::is_active)
     }
 
-    /// Whether the acceptor is active, or may only be slow. The length of a period is based on the
-    /// fastest quorum, so an acceptor with a slow disk often isn't active. It counts as present
-    /// until it has been silent for about an election timeout.
+    /// Whether the acceptor is active, or may only be slow. A period is only long enough for the
+    /// fastest quorum to reply, so an acceptor with a slow disk often isn't active. The election
+    /// timeout also allows for the slowest acceptor. So an acceptor counts as present until it has
+    /// been silent for about an election timeout.
     pub(crate) fn is_present(&self, acceptor: AcceptorId) -> bool {
         self.acceptors.get(&acceptor).is_some_and(|it| it.is_active() || it.grace_periods > 0)
     }

@@ -4,8 +4,9 @@
 //!
 //! - While all acceptors report that another leader is alive, a proposer sends its pre-vote probes
 //!   rarely. The acceptors notify it if that leader falls silent.
-//! - A learner that has the whole log repeats its subscription rarely. So the leader stores that
-//!   learner's latest subscription, and answers it again when there is something new to report.
+//! - A learner's *subscription* is its regular request for the chosen values. A learner that has
+//!   the whole log repeats this request rarely. So the leader stores that learner's latest
+//!   subscription, and answers it again when there is something new to report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +31,9 @@ enum Probing {
     #[default]
     Often,
     /// Since the last probe, an acceptor has reported that the leader's messages are arriving
-    /// slowly. The next probe must follow at the normal interval, because acceptors send these
-    /// reports only with their replies, and `link_probe.rs` needs them regularly.
+    /// slowly. The next probe must follow at the normal interval. Acceptors send these reports only
+    /// with their replies to probes, and `link_probe.rs` needs frequent reports to detect that the
+    /// slowness persists.
     Delayed,
     Seldom,
 }

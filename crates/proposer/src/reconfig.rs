@@ -26,8 +26,8 @@
 //! Step 2 counts quorums like Raft's joint consensus (Ongaro and Ousterhout, 2014), but there are
 //! three differences:
 //!
-//! - Rosters aren't log entries. An acceptor stores its vote for the next roster outside the log,
-//!   but its promise applies to that vote too.
+//! - Rosters aren't log entries. An acceptor stores its vote for the next roster outside the log.
+//!   As with any vote, it refuses this one if it has promised a higher ballot.
 //! - The joint step exists only in the leader's memory. So one round of votes is enough, whereas
 //!   Raft commits two entries.
 //! - A Paxos log may have gaps, so a vote in one slot doesn't imply that the acceptor has the
@@ -62,7 +62,8 @@ const JOINT_TIMEOUTS: u64 = 2;
 struct Target {
     /// The next roster.
     roster: Arc<Roster>,
-    /// The acceptors of the next roster that needn't catch up before the joint step.
+    /// The acceptors of the next roster that needn't catch up before the joint step. The operator
+    /// can name them, so that an acceptor that is down doesn't block the change.
     exempt: BTreeSet<AcceptorId>,
     /// Milliseconds since the operator last requested this roster.
     unrequested_ms: u64,
@@ -180,8 +181,9 @@ pub(crate) struct Reconfiguration {
     /// The number of roll calls since step 3 last began. It gives each roll call a different probe
     /// number.
     roll_calls: u64,
-    /// In step 2, the next roster counts as keeping up once a quorum of it holds this slot. See
-    /// `check_progress`.
+    /// In step 2, the next roster counts as keeping up once a quorum of it holds this slot. Each
+    /// time that `check_progress` finds this to be true, it moves this mark to the last proposed
+    /// slot.
     keep_up_slot: Slot,
 }
 
@@ -465,8 +467,7 @@ impl Reconfiguration {
         progress.with_rosters(|(number, _)| number < self.rosters.now.number).map(|(acceptor, _)| acceptor)
     }
 
-    /// Ends step 4 once every connected acceptor has recorded the new roster. A leader that was
-    /// removed can then stop.
+    /// Ends step 4 once every connected acceptor has recorded the new roster.
     pub(crate) fn finish(&mut self, progress: &ProgressTracker) -> Option<Transition> {
         if !matches!(self.step, Step::Announce { .. }) || self.unaware_acceptors(progress).next().is_some() {
             return None;
@@ -489,10 +490,10 @@ impl Reconfiguration {
         Some(self.start(next, exempt))
     }
 
-    /// Restarts the timeout of step 2 if the next roster's acceptors keep up. The step then delays
-    /// no write, and can wait as long as the learners need for their checkpoints. A timeout
-    /// wouldn't help: the step would begin again with a later barrier, which requires even newer
-    /// checkpoints.
+    /// Restarts the timeout of step 2 if the next roster's acceptors keep up. That timeout protects
+    /// writes from having to wait for slow acceptors. If the acceptors keep up, the step can last
+    /// as long as the learners need for their checkpoints. Timing out would then only do harm: the
+    /// step would begin again with a later barrier, which requires even newer checkpoints.
     pub(crate) fn check_progress(&mut self, progress: &ProgressTracker, last_opened: Slot) {
         if let Step::Joint { target, barrier, waited_ms, roll_call: None, .. } = &mut self.step
             && progress.held_by_quorum(&target.roster) >= self.keep_up_slot.max(*barrier)

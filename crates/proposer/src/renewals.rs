@@ -15,9 +15,9 @@ use synod_protocol::{LeaseId, Value};
 /// After a renewal was refused, its lease is protected for this many resend rounds, so that the
 /// client can retry. A resend round is one interval of the leader's retransmission timer.
 const RETRY_ROUNDS: u8 = 10;
-/// When a renewal of the lease is accepted, the remaining protection is cut to this many rounds. It
-/// doesn't end at once, because the accepted renewal may be a duplicate of an older one, rather
-/// than the awaited retry.
+/// When a renewal of the lease is admitted to the leader's pipeline, the remaining protection is
+/// cut to this many rounds. It doesn't end at once, because the admitted renewal may be a duplicate
+/// of an older one, rather than the awaited retry.
 const ROUNDS_AFTER_RETRY: u8 = 2;
 /// The maximum number of leases that are tracked, which bounds the memory.
 const MAX_LEASES: usize = 1 << 18;
@@ -53,9 +53,9 @@ impl DelayedRenewals {
         }
     }
 
-    /// Records that these commands were accepted, and will get a slot. If they renew a lease that
-    /// is waiting for a retry, that wait is shortened. Resend rounds are long on slow disks, so the
-    /// full wait could keep an abandoned lease alive for a minute.
+    /// Records that these commands were admitted to the pipeline, and will get a slot. If they
+    /// renew a lease that is waiting for a retry, that wait is shortened. Resend rounds are long on
+    /// slow disks, so the full wait could keep an abandoned lease alive for a minute.
     #[inline]
     pub(crate) fn on_admitted(&mut self, commands: &Value) {
         if !self.is_empty() {

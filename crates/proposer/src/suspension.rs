@@ -2,10 +2,11 @@
 //! the same ballot if the quorum answers again.
 //!
 //! The leader can't distinguish a network partition from acceptors that are all waiting for slow
-//! disks. So it acts as in a partition: it stops its heartbeats, and refuses proposals. If there
-//! really is a partition, the acceptors elect a rival proposer that they can reach. If the
-//! acceptors were only slow, they answer this proposer as early as any rival. This proposer then
-//! resumes at once, while the rivals are still in their election backoff.
+//! disks. So it acts as in a partition: it stops its heartbeats, refuses proposals, and sends
+//! pre-vote probes like any other proposer. If there really is a partition, the acceptors elect a
+//! rival proposer that they can reach. If the acceptors were only slow, they answer the probes of
+//! all proposers at about the same time. This proposer then resumes at once, while the rivals are
+//! still in their election backoff.
 //!
 //! Resuming is safe, because to the acceptors it looks as if the leader's process had been paused.
 //! The slots in flight keep their values, so no slot gets two values in one ballot.

@@ -14,8 +14,8 @@
 //! checkpoint.
 //!
 //! Even after the grace period, the slot is dropped only if enough *connected* learners have synced
-//! it. Disconnected learners may have lost their disks. A lagging learner would then be the last
-//! one with the data, and would need the slot to catch up.
+//! it. For example, l1 and l2 have synced a slot and then disconnect, while l3 lags. If l1 and l2
+//! have lost their disks, l3 has the only copy of the state, and needs the slot to catch up.
 //!
 //! The leader also adopts the floors that earlier leaders have sent to the acceptors ([`floor`]).
 //! Such a floor stays valid, because the slots below it are chosen, and enough learners have synced
@@ -61,9 +61,9 @@ impl TruncationInput<'_> {
     fn grace_bytes(&self) -> u64 {
         let is_disconnected = self.learners().any(|id| !self.subscribers.has(id));
         let min_bytes = self.progress.min_free_bytes();
-        // Inactive acceptors count as full in `quorum_free_bytes`, so it can be below `min_bytes`.
-        // Don't shorten the period in that case, because dropping slots wouldn't bring those
-        // acceptors back.
+        // Inactive acceptors count as full in `quorum_free_bytes`, but `min_bytes` ignores them. So
+        // `quorum_free_bytes` is lower if no quorum is active. That is no reason to shorten the
+        // period, because dropping slots wouldn't bring the inactive acceptors back.
         let quorum_bytes = min_bytes.max(self.progress.quorum_free_bytes());
         self.tuning.pin_bytes.min(if is_disconnected { min_bytes } else { quorum_bytes })
     }
@@ -123,7 +123,8 @@ impl Truncation {
     }
 
     /// Raises the floor as far as the learners' reports and the grace periods allow. `streamed` is
-    /// the last slot that was sent to the learners, and no later slot begins its grace period.
+    /// the last slot that was sent to the learners. The grace period of a later slot doesn't begin
+    /// yet.
     pub(crate) fn raise_floor(
         &mut self,
         reports: &LearnerReports,

@@ -28,8 +28,8 @@ pub(crate) const NEW_DISK: &str = "keep its data directory as it is; once `synod
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Deployment {
     /// Separate daemons with a cluster file. The advice for this deployment must also work for
-    /// servers, because a process that reports on a remote role can't tell whether it runs in a
-    /// server.
+    /// servers. A process that reports on a remote role can't tell whether that role runs in a
+    /// server, and so uses this variant.
     #[default]
     Daemons,
     /// A `synod-server` with a cluster file.

@@ -14,7 +14,7 @@ pub enum BackfillNote {
     /// the pages but may get them later.
     Ask((Slot, u64)),
     /// The reply to `Ask`: the requested position and the pages before it, newest first. The list
-    /// is empty if the peer has no such pages.
+    /// is empty if the peer has no such pages, and doesn't expect to get them.
     Pages((Slot, u64), Vec<Bytes>),
     /// Notifies a client that its request has to wait for a backfill, and that another learner may
     /// be able to serve it immediately.

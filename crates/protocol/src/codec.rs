@@ -70,9 +70,10 @@ pub(crate) fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option
     (read == bytes.len()).then_some(value)
 }
 
-/// Decodes a `T` with a lower size limit, by first counting the unneeded part of the limit as
-/// already read. Configuring a lower limit isn't practical: it is part of the decoder's type, so
-/// every decoder would be compiled once per limit.
+/// Decodes a `T` with a lower size limit than `CAP_PEER`. The decoder's context is the difference
+/// between the two limits. Those bytes are counted as already read, so only the lower limit
+/// remains. Configuring a lower limit isn't practical: it is part of the decoder's type, so every
+/// decoder would be compiled once per limit.
 struct Bounded<T>(T);
 
 impl<T: DeserializeOwned> Decode<usize> for Bounded<T> {

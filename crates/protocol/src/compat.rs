@@ -177,9 +177,9 @@ pub(crate) mod in_role {
     pub use crate::role::TimerCommand as TimerOrder;
     pub use step as turn;
 
-    /// Runs one event-loop step of a role without a daemon: calls `handle_events`, ends the batch,
-    /// and releases the effects. It drops control messages and named timers, as
-    /// [`Effects::release`] does.
+    /// Runs one event-loop step of a role without a daemon: calls `handle_events` and the role's
+    /// `end_of_batch`, and then releases the effects. It drops control messages and named timers,
+    /// as [`Effects::release`] does.
     pub fn step<R: Role, P: Persist<R::Record>>(
         role: &mut R,
         disk: &mut P,

@@ -57,8 +57,8 @@ pub enum Control {
     /// A learner asks a peer for its [`Control::LeaseAges`]. The request id is echoed in the reply.
     AskLeaseAges(u64),
     /// The reply to `AskLeaseAges`: the request id, and a list of slots with their ages. A slot's
-    /// age is the number of ticks that the sender's lease timer has counted since the slot was
-    /// chosen. A lease is as old as the slot that last renewed it.
+    /// age is the number of ticks, of 250 ms each, that the sender has counted since the slot was
+    /// chosen. The receiver finds a lease's age by looking up the slot that last renewed the lease.
     LeaseAges(u64, Vec<(Slot, u64)>),
     /// The reason why a learner isn't applying slots. A stalled learner sends this message before
     /// its [`Control::Versions`]. It also sends it to a backup or an archiver whose request has to
@@ -97,8 +97,8 @@ pub enum Control {
     /// The sender is still reading a large message from the receiver. Such a slowly arriving
     /// message is called a [transfer](crate::transport#transfers).
     Receiving,
-    /// A large message that is still arriving delays other messages between daemons. There are two
-    /// uses:
+    /// Reports that a large message between two daemons is still arriving, and delays other
+    /// messages. It is sent in two cases:
     ///
     /// - A daemon sends this to a client along with the reply to a ping, to explain why replies may
     ///   be late.
@@ -130,9 +130,11 @@ pub enum Control {
     AskFreshness,
     /// How up to date a learner's state is.
     Freshness(Freshness),
-    /// A gateway announces itself to a learner. This has two effects on the connection. Stale reads
-    /// wait until the learner has caught up after a crash, as etcd's serializable reads do. Writes
-    /// get a `Receipt` if they need one.
+    /// A gateway identifies itself to a learner. This has two effects on that connection:
+    ///
+    /// - If the learner has crashed, stale reads wait until it has caught up. etcd's serializable
+    ///   reads behave in the same way.
+    /// - A write gets a `Receipt` if its ordinary reply lacks details that the gateway needs.
     SerializableReads,
     /// Details that a gateway needs for etcd's response to a write. This message precedes the
     /// write's reply.
@@ -155,8 +157,8 @@ pub enum Control {
     #[doc(hidden)]
     ControlTrace(Vec<ControlEvent>),
     /// A learner tells the proposers whether it can serve clients. The value is the handicap that a
-    /// leader would have if this were its only learner. The learner sends it whenever it changes,
-    /// and on each new connection unless it is `None`.
+    /// leader would have if this were its only learner. The learner sends it whenever it changes.
+    /// It also sends it on each new connection, unless the value is `Handicap::None`.
     #[doc(hidden)]
     Handicap(Handicap),
     /// Asks the leader to get all slots up to this one chosen, because reads are waiting for them.
@@ -175,8 +177,9 @@ pub enum Control {
     /// A daemon notifies its clients of the members after a reconfiguration.
     #[doc(hidden)]
     Members(Box<Members>),
-    /// An operator's hint that this member may be at this address. It is needed when there is no
-    /// quorum yet that could record the new address.
+    /// An operator's hint that the given member may have moved to the given address. Recording a
+    /// new address needs a quorum, so the hint is for members that can't reach a quorum at the old
+    /// addresses.
     #[doc(hidden)]
     AlsoAt(NodeId, String),
     /// A learner that can't reach a quorum of acceptors asks a peer to perform a quorum read for
@@ -273,9 +276,11 @@ pub struct ControlEvent {
 impl Control {
     /// A description of the message for the trace, without keys or values.
     ///
-    /// Returns `None` for two kinds of messages that aren't traced. Read-only queries and their
-    /// replies would flood the trace, because monitors keep polling. Other messages only accompany
-    /// another request or reply.
+    /// Returns `None` for the messages that aren't traced, of which there are two kinds:
+    ///
+    /// - Read-only queries and their replies. They would flood the trace, because monitors keep
+    ///   polling.
+    /// - Messages that only accompany another request or reply.
     #[doc(hidden)]
     pub fn summary(&self) -> Option<&'static str> {
         Some(match self {
@@ -442,7 +447,8 @@ pub struct StallReport {
 }
 
 impl StallReport {
-    /// The name of the report that replaces a chunk of a snapshot, if a record can't be read.
+    /// The name of the report that a learner sends to a client instead of a snapshot chunk, if it
+    /// can't read a record.
     #[doc(hidden)]
     pub const UNREADABLE: &'static str = "unreadable";
 

@@ -205,10 +205,11 @@ impl<K: Copy + Ord, T> RoundRobin<K, T> {
         self.turns.pop_front();
     }
 
-    /// Begins a round, and returns the number of flows that have waiting requests. A flow that has
-    /// exceeded its quantum normally sits out rounds until it has paid off the excess. But rounds
-    /// in which no waiting flow could be served are skipped, so a flow waits only if another flow
-    /// benefits.
+    /// Begins a round, and returns the number of flows that have waiting requests.
+    ///
+    /// A flow that has exceeded its quantum carries the excess over. For example, a flow that has
+    /// used three quanta in one round sits out the next two rounds. But rounds in which all waiting
+    /// flows would sit out are skipped, so a flow waits only if another flow benefits.
     pub fn next_round(&mut self) -> usize {
         let waiting = self.accounts.values().filter(|account| !account.backlog.is_empty());
         let min_used = waiting.map(|account| account.used_bytes).min().unwrap_or(u64::MAX);

@@ -41,8 +41,8 @@ impl HaltCause {
         Halt { cause: self, fact: fact.into() }
     }
 
-    /// Whether the problem is in the role's own data, so that the rest of its process is
-    /// unaffected.
+    /// Whether the cause lies in the role's own data, rather than in its configuration or its host.
+    /// This includes data that is intact, but belongs to a removed member or a replaced cluster.
     pub fn is_of_data(self) -> bool {
         !matches!(self, HaltCause::Misconfigured | HaltCause::Failed | HaltCause::DirectoryLost)
     }

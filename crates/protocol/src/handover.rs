@@ -42,8 +42,8 @@ pub enum HandoverNote {
 /// A condition that prevents a proposer from serving writes promptly, although it reaches a quorum
 /// of acceptors.
 ///
-/// The variants are ordered from best to worst. In elections and handovers, a better handicap
-/// counts for more than a higher configured priority.
+/// The variants are ordered from best to worst. Elections and handovers prefer the proposer with
+/// the milder handicap, even if another proposer has a higher configured priority.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Handicap {
@@ -101,7 +101,8 @@ pub enum MoveReply {
     NotLeading,
     /// The named proposer is already the leader, or has been asked to take over.
     Moved(ProposerId),
-    /// No proposer has accepted the offer.
+    /// No proposer has taken over, because each was unsuitable, declined, or didn't respond in
+    /// time.
     NoSuccessor,
     /// A reconfiguration or another handover is under way.
     Busy,

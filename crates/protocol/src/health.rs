@@ -33,8 +33,9 @@ pub struct HealthReport {
     /// them.
     #[doc(hidden)]
     pub troubles: Vec<Trouble>,
-    /// The cluster that has recently dialed this daemon, if that cluster has a quorum and lists the
-    /// dialed address as a member's.
+    /// A cluster that considers this daemon one of its members. It is set if a process of that
+    /// cluster has recently connected, and has said two things: it is in contact with a working
+    /// cluster, and the address that it dialed is in its roster.
     #[doc(hidden)]
     pub claimed_by: Option<ClusterId>,
     /// From a proposer or learner: the milliseconds that slow disks add to a quorum's votes.

@@ -35,8 +35,9 @@ pub(crate) struct Backlog {
     pub(crate) first_bytes: u64,
     /// The total size of the values in flight.
     pub(crate) bytes: u64,
-    /// Whether the leader has to wait for a transfer to get a quorum of votes, because too few of
-    /// the responsive acceptors are free of transfers.
+    /// Whether the leader has to wait for a transfer to get a quorum of votes. This is so if some
+    /// responsive acceptors have a transfer in progress, and the other responsive acceptors are too
+    /// few for a quorum.
     pub(crate) awaits_transfer: bool,
 }
 
@@ -96,8 +97,9 @@ impl Bottleneck {
 
         let congestion = self.congestion.get_or_insert_default();
         // Restart the measurement regularly, so that earlier throughput doesn't hide a link that
-        // has become slow. But don't restart it while a single large value is being sent, because
-        // the time spent on that value is then the only evidence.
+        // has become slow. But restart it only when a value has just been chosen. While one large
+        // value is being sent, the estimate is its size divided by the time spent on it. A restart
+        // would forget that time.
         let has_chosen = backlog.chosen_bytes > congestion.last_bytes;
         if congestion.ticks == 0 || (congestion.ticks >= 2 * min_ticks && has_chosen) {
             congestion.ticks = 0;
@@ -108,8 +110,8 @@ impl Bottleneck {
         congestion.calm_ticks = 0;
         congestion.last_bytes = backlog.chosen_bytes;
 
-        // The first value in flight may have been sent almost completely, so the upper bound
-        // includes it.
+        // The result must be an upper bound. So count the first value in flight as sent, because
+        // its last bytes may be about to arrive.
         let bytes = backlog.chosen_bytes - congestion.first_bytes + backlog.first_bytes;
         (congestion.ticks >= min_ticks).then(|| bytes * 1_000 / (congestion.ticks * tick_ms))
     }

@@ -1,5 +1,6 @@
 //! Link probes: how a proposer that isn't the leader measures its bandwidth to a quorum of
 //! acceptors. The leader uses the result to decide whether that proposer would be a faster leader.
+//! In this file, "probe" always means a link probe, and not a pre-vote.
 //!
 //! The bandwidth of an idle link can't be observed. So the proposer sends each acceptor a message
 //! of padding, and doubles the size after each reply, as in TCP's slow start. A probe ends after
@@ -38,8 +39,8 @@ pub(super) const ROUND_TRIPS: u64 = (LAST_BYTES / FIRST_BYTES).ilog2() as u64 + 
 const DELAYED_TICKS: u64 = 12;
 /// The ticks between two probes.
 const PAUSE_TICKS: u64 = 50;
-/// The maximum number of times that the pause between probes doubles. It doubles when probes keep
-/// timing out, because each of those probes saturates the link.
+/// The maximum number of times that the pause between probes doubles. A probe that times out has
+/// saturated the link. So the pause doubles when probes keep timing out.
 const MAX_DOUBLINGS: u32 = 3;
 /// After this proposer has stepped down as the bottleneck, its links count as recovered once their
 /// bandwidth has grown by this factor. They also count as recovered if a probe completes before its
@@ -181,7 +182,7 @@ impl LinkProbe {
     }
 
     /// Counts this tick's reports of delay. Returns whether the leader is delayed in this tick, and
-    /// has been for at least `DELAYED_TICKS` ticks.
+    /// `delayed_ticks` has reached `DELAYED_TICKS`.
     fn count_delay(&mut self, targets: &Targets) -> bool {
         let delayed = std::mem::take(&mut self.delayed).len();
 

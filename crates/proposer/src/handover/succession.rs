@@ -20,11 +20,13 @@
 //!
 //! * Delays are compared with each other, so a load that slows all proposers causes no handover.
 //! * A slow leader tells its successor its delay, which the successor *inherits*. If the successor
-//!   is slow from the start too, the workload was the cause. The successor then keeps leading,
-//!   unless its delay grows to twice the inherited delay.
+//!   is slow from the start too, the cause is probably the workload, and another handover wouldn't
+//!   help. So the successor doesn't hand over for slowness, unless its delay grows to twice the
+//!   inherited delay.
 //! * Each handover doubles the wait before the next handover of the same kind, as in BGP's route
-//!   flap damping (RFC 2439). The leader that hands over remembers the wait, because a candidate
-//!   that crashes would forget it.
+//!   flap damping (RFC 2439). The exception is a handover by a leader that has no learner. The wait
+//!   is stored by the proposer that hands over. A successor that keeps crashing would forget it at
+//!   each restart.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -51,7 +53,7 @@ const REPORT_DELAY_TICKS: u64 = 10;
 const RELIEF_TICKS: u64 = 100;
 /// The wait before a handover doubles at most this many times.
 const MAX_DOUBLINGS: u32 = 7;
-/// A doubled wait is halved again after at least this long without a handover.
+/// The minimum time without a handover after which a doubled wait is halved again.
 const CALM_TICKS: u64 = 600;
 /// If the leader has more bytes than this in flight, its own messages may fill a low-bandwidth
 /// link, and lengthen its round trips.
@@ -158,9 +160,10 @@ impl Succession {
 
     /// Measures this proposer's delay in one tick, and advances the flap damping.
     pub(super) fn measure(&mut self, in_flight_bytes: u64, times: Timeouts) {
-        // Remember the delay of slow disks for a while after it was last reported. A restarted
-        // acceptor reports no delay until its first sync, but may already answer pings slowly. That
-        // must not count as a network delay.
+        // Slow disks also make the acceptors answer pings slowly, which is why the reported disk
+        // delay is subtracted from the round trips below. But a restarted acceptor reports no disk
+        // delay until its first sync, although its replies may already be slow. So remember the
+        // reported delay for a while, or those replies would count as a network delay.
         self.disk_ticks = self.disk_ticks.saturating_sub(1);
         if times.disk_delay_ms() >= self.disk_ms || self.disk_ticks == 0 {
             self.disk_ms = times.disk_delay_ms();
@@ -175,8 +178,9 @@ impl Succession {
         self.network_delays.truncate(HEALTHY_TICKS as usize);
         let bulk_ticks = self.network_delays.iter().filter(|delay| delay.is_none()).count() as u64;
 
-        // Don't count the delay that the leader causes itself by sending bulk data. That delay
-        // disappears between bursts. So if there was bulk data recently, use the smallest delay of
+        // A leader that sends bulk data (more than `BULK_BYTES`) may lengthen its own round trips,
+        // which must not count as a slow network. That effect disappears between bursts, whereas a
+        // slow network stays slow. So if there was bulk data recently, use the smallest delay of
         // the ticks without bulk data. If at least half of the ticks had bulk data, ignore the
         // network delay altogether.
         let network_ms = match bulk_ticks {
@@ -334,8 +338,8 @@ impl Succession {
         }
 
         let slow_ticks = SLOW_TICKS << self.slow_damping.doublings;
-        // A leader without a learner hands over after a short, fixed wait. It can't answer any
-        // client, so even a needless handover does no harm.
+        // A leader without a learner hands over after a short wait, which flap damping doesn't
+        // lengthen. Such a leader can't answer any client, so a handover interrupts no service.
         let unfit_ticks = if handicap == Handicap::NoLearner { REPORT_DELAY_TICKS } else { slow_ticks };
 
         let overdue_ms = times.step_down_ms.min(times.patience_ms()) + 4 * own.usual_ms;
@@ -378,15 +382,18 @@ fn is_far_slower(delay_ms: u64, other_ms: u64, times: Timeouts) -> bool {
     delay_ms > other_ms.saturating_mul(3).saturating_add(margin_ms(times))
 }
 
-/// The longest round trip that doesn't count as delayed. `usual_ms` is the shortest round trip that
-/// was measured, so normal jitter is allowed for by adding 50 %.
+/// The longest round trip that doesn't count as delayed. The "usual" round trip `usual_ms` is
+/// really the shortest one that was measured, so 50 % is added for normal jitter.
 fn with_jitter(usual_ms: u64) -> u64 {
     usual_ms.saturating_add(usual_ms / 2)
 }
 
 /// How long a write may take at a proposer with this fitness: its usual round trip, the allowance
-/// for jitter, and its delay. The reported delay leaves out that allowance. Without it, a distant
-/// proposer would seem faster than it is, and cause a useless handover.
+/// for jitter, and its delay.
+///
+/// The allowance must be added here, because it was subtracted when the delay was measured. For
+/// example, if round trips usually take 100 ms and now take 200 ms, the delay is only 50 ms. With a
+/// total of 150 ms, that proposer would seem faster than it is, and could cause a useless handover.
 fn total_ms(fitness: &Fitness) -> u64 {
     with_jitter(fitness.usual_ms).saturating_add(fitness.delay_ms)
 }

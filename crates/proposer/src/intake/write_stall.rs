@@ -1,20 +1,21 @@
 //! Keeps leases from expiring during a *write stall*, in which the leader still sends heartbeats,
 //! but gets no quorum of votes. Lease holders can't renew during a stall.
 //!
-//! Learners count down the leases for as long as they receive heartbeats, and a leader without a
-//! quorum steps down only after one or two election timeouts. So the leader reports a stall to the
-//! learners, which then stop counting.
+//! Learners count down the leases for as long as they receive heartbeats. A leader without a quorum
+//! keeps sending heartbeats until it steps down, which takes one or two election timeouts. A lease
+//! could expire in that time. So the leader reports a stall to the learners, which then stop
+//! counting.
 //!
 //! That isn't enough if the disks are known to be slow. The leader then waits longer before it
 //! reports a stall. Otherwise every slow sync would stop the countdown, and abandoned leases would
 //! never expire. But a lease may run out during that wait. So on slow disks, the leader also drops
 //! the commands that expire leases, in two periods:
 //!
-//! - For a second after a leadership begins or resumes. A leader that steps down refuses its queued
-//!   renewals, and their holders need time to retry.
-//! - For at least two seconds after an election, unless it was a handover. Renewals that were in
-//!   flight may have been lost without a refusal, and their holders resend them only after a
-//!   timeout.
+//! - For a second after this proposer begins to lead, or resumes leading after it had stepped down.
+//!   A leader that steps down refuses its queued renewals, and their holders need time to retry.
+//! - For at least two seconds after this proposer is elected, unless the previous leader handed
+//!   over to it. Renewals that were in flight may have been lost without a refusal, and their
+//!   holders resend them only after a timeout.
 
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{Ballot, Control, Slot};
@@ -31,8 +32,8 @@ const RETRY_MS: u64 = 1_000;
 /// 1.25 s, and must then find the new leader. The time for round trips and slow syncs is added to
 /// this.
 const RESEND_MS: u64 = 2_000;
-/// The number of round trips that are added to `RESEND_MS`. A client's timeout includes five, and
-/// resending takes one more.
+/// The number of round trips that are added to `RESEND_MS`. A client's timeout grows by five round
+/// trips, and the resent renewal takes one more.
 const RESEND_ROUND_TRIPS: u64 = 6;
 
 /// Detects write stalls, and tracks for how long the leader must drop lease expiries. Time advances

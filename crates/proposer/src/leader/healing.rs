@@ -11,8 +11,9 @@
 //! is still arriving over a slow link. Those rules are in [`flow`].
 //!
 //! If no reachable acceptor holds a needed value, the leader must run Phase 1 again.
-//! [`Healing::missing_ticks`] returns for how long the value has been missing. This file is a state
-//! machine without I/O.
+//! [`Healing::missing_ticks`] returns for how long the value has been missing. Another Phase 1 may
+//! also help if the value is corrupt on all of its holders (see `unreadable.rs`). This file is a
+//! state machine without I/O.
 
 mod flow;
 mod unreadable;
@@ -28,7 +29,7 @@ use unreadable::Unreadable;
 /// The timeout of a batch doubles with each retry, up to this many times.
 const MAX_DOUBLINGS: u32 = 3;
 /// Timeouts are multiplied by this factor during a transfer, because the awaited message may still
-/// be in transit. They aren't suspended altogether, because that message may have been lost while
+/// be in transit. Some timeout is needed even then, because that message may have been lost while
 /// other messages keep the transfer going.
 const TRANSFER_FACTOR: u64 = 256;
 /// The overhead per slot that is counted towards the size of a batch.
@@ -51,7 +52,8 @@ pub struct Healing {
     /// which it was sent.
     pending_fetch: Option<(Slot, AcceptorId, u64)>,
     /// The announced prefix at each of the last two ticks, oldest first. Acceptors are healed only
-    /// up to the older prefix, because they may not have had time to confirm the newer one.
+    /// up to the older prefix. An acceptor that seems to lack later slots may have them, and its
+    /// reply may still be on the way.
     announced: [Slot; 2],
     /// If healing needs a slot that no reachable acceptor holds, the tick at which that began.
     missing_since: Option<u64>,

@@ -1,4 +1,5 @@
-//! The Paxos core, part 10: a leader proposes values and counts votes (Phase 2).
+//! The Paxos core, part 10: a leader proposes values and counts votes (Phase 2). Part 1, the
+//! outline of the algorithm, is `paxos.rs` in the protocol crate.
 //!
 //! The leader gives each slot one value, and never changes it within its ballot (S1). Slots that
 //! Phase 1 found get the inherited values. New commands get only slots above all of those. A slot
@@ -28,7 +29,7 @@ pub(super) struct Phase2 {
     ballot: Ballot,
     /// The chosen prefix. It never decreases.
     chosen: Slot,
-    /// The first unused slot. Every slot below it is chosen, in flight or required.
+    /// The first unused slot. Every slot below it is chosen, or is in `in_flight` or `required`.
     next: Slot,
     /// Values that have a slot but haven't been sent yet: the inherited values, and no-ops.
     required: BTreeMap<Slot, Value>,

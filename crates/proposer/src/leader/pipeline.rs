@@ -39,7 +39,8 @@ struct Queued {
 /// The remaining capacity of the window and of the queue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WindowSpace {
-    /// The number of free slots in the window, multiplied by `batch_bytes`.
+    /// The number of free slots in the window, multiplied by `batch_bytes`, minus the bytes in the
+    /// pipeline's own queue.
     pub(crate) slot_bytes: u64,
     /// The bytes of commands that may still be sent.
     pub(crate) bytes: u64,
@@ -212,11 +213,12 @@ impl Pipeline {
     }
 
     /// Opens slots while the window has space, and returns the entries to send. The values that
-    /// Phase 1 found and any pending no-ops come first, and then batches of queued commands.
+    /// Phase 1 found and any pending no-ops come first, and then batches of queued commands. No
+    /// slot is opened while the retained values are at their limit, the `retained_bytes` setting.
     ///
-    /// No slot is opened once the bytes in flight reach `free_bytes`, the acceptors' free disk
-    /// space. Otherwise the acceptors might fill their disks with votes on different slots, and no
-    /// slot would get a quorum.
+    /// Nor is a slot opened once the bytes in flight reach `free_bytes`, the acceptors' free disk
+    /// space. Otherwise each acceptor might have space for only some of the slots. If they voted on
+    /// different ones, their disks would be full, and no slot would have a quorum.
     pub fn open_slots(&mut self, tuning: &Tuning, free_bytes: u64) -> Vec<Entry> {
         let mut entries = Vec::new();
         while self.is_window_open(tuning) && self.in_flight_bytes < free_bytes {
@@ -398,8 +400,9 @@ impl Pipeline {
     }
 }
 
-/// Whether `acceptor` has yet to vote for the proposal. If the two rosters of a reconfiguration
-/// name different disks for it, both disks must have voted.
+/// Whether `acceptor` has yet to vote for the proposal. A reconfiguration may replace the
+/// acceptor's disk, so that the two rosters name different disks for it. The result is then true
+/// until the proposal has a vote from each of those disks.
 fn lacks_vote(proposal: &Proposal, acceptor: AcceptorId, rosters: &Rosters) -> bool {
     let mut disks = rosters.all().filter_map(|roster| roster.disks.get(&acceptor));
     disks.any(|disk| !proposal.voters.contains(&(acceptor, *disk)))

@@ -5,7 +5,7 @@
 //! The first period lasts an election timeout, and each later period lasts `step_down_ms`.
 //! `progress.rs` records which acceptors have replied. The timer fires several times during a long
 //! period, because it also drives the timeouts of a reconfiguration. Each firing is called a
-//! *check*.
+//! *check*, but only the last check of a period tests for a quorum.
 //!
 //! Optionally, a leader also steps down after several periods without a learner. Synod's own
 //! proposer doesn't use that option of [`crate::Leader`], because it hands over to a fitter
@@ -36,7 +36,7 @@ pub(super) struct QuorumCheck {
     checks_without_learner: u64,
     /// The length of the current period, in milliseconds. It is 0 until the first period starts.
     period_ms: u64,
-    /// The checks of this period for which the timer hasn't been set yet.
+    /// How many more times the timer has to be set in this period.
     checks_left: u64,
 }
 
@@ -63,8 +63,8 @@ impl QuorumCheck {
     }
 
     /// Starts the first period, if it hasn't begun. Restarts the current period if it is more than
-    /// twice as long as a new period would be. That happens if it began while the network seemed
-    /// far slower.
+    /// twice as long as a new period would be. Periods grow with the measured round trips and
+    /// syncs, so that happens when those times have dropped sharply.
     pub(super) fn on_heartbeat(&mut self, progress: &ProgressTracker, times: Timeouts, effects: &mut Out) {
         if self.period_ms == 0 || self.period_ms > 2 * period_ms(progress, times) {
             self.start_period(progress, times, effects);

@@ -26,7 +26,8 @@ pub struct Thrifty {
     order: Vec<AcceptorId>,
     /// The number of acceptors that are sent new slots at once.
     quorum_size: usize,
-    /// The number of members in `order`. Only members are eligible for the quorum.
+    /// The number of acceptors at the start of `order` that are members of a roster whose votes
+    /// count. Only these members are eligible for the quorum.
     member_count: usize,
     /// How well each acceptor keeps up. Empty if there are no spares.
     lags: BTreeMap<AcceptorId, Lag>,
@@ -47,7 +48,8 @@ struct Lag {
     /// The slot on which the acceptor should have voted by now. `next_round` sets it to the
     /// previous value of `sent`.
     expected: Slot,
-    /// The highest slot that had been proposed when `next_round` last updated this record.
+    /// The value of `Thrifty::opened` when `next_round` last updated this record. The next update
+    /// copies it to `expected`.
     sent: Slot,
     /// The highest slot that the acceptor has voted on.
     voted: Slot,
@@ -183,8 +185,9 @@ impl Thrifty {
     }
 
     /// Records that another `thrifty_ms` have passed. Each time that these intervals add up to more
-    /// than a round trip, the expectation is raised: every acceptor should by now have voted on the
-    /// slots that were proposed before that round trip. An acceptor that hasn't counts as lagging.
+    /// than a round trip, updates the `lags`. An acceptor is then expected to have voted on all
+    /// slots that were proposed before the previous update, because it has had a round trip to do
+    /// so. An acceptor that hasn't voted on them counts as lagging.
     pub fn next_round(&mut self, tuning: &Tuning) {
         self.rounds += 1;
         if self.rounds * tuning.thrifty_ms <= tuning.times.round_trip_ms {

@@ -35,7 +35,8 @@ impl Floor {
         self.highest_reported
     }
 
-    /// Records the floor that one acceptor has reported, and adopts it for all acceptors.
+    /// Records the floor that an acceptor has reported. Raises this leader's floor to it, but no
+    /// further than the end of the chosen prefix.
     pub(super) fn record(&mut self, reported: Slot, chosen: Slot) {
         self.highest_reported = self.highest_reported.max(reported);
         self.raise(self.slot, chosen);

@@ -42,7 +42,9 @@ impl GracePeriods {
         let older = self.runs.iter().take_while(|(_, began)| self.grown_bytes - began >= bytes);
 
         // `grown_bytes` doesn't include the growth under earlier leaders. So also estimate the
-        // growth from the number of later slots, each of which takes at least `SLOT_BYTES`.
+        // growth from the number of later slots, each of which takes at least `SLOT_BYTES`. A
+        // slot's period begins only when checkpoints include it. So the estimate adds
+        // `checkpoint_bytes`, the growth of the log between two checkpoints.
         let slots = bytes.saturating_add(tuning.checkpoint_bytes).div_ceil(SLOT_BYTES);
         older.map(|(slot, _)| *slot).fold(Slot(chosen.0.saturating_sub(slots)), Slot::max)
     }

@@ -6,9 +6,9 @@
 //! example, that is 2 of 3 learners, 2 of 4, or 3 of 5. During a reconfiguration, this must be true
 //! in both rosters (rule M9).
 //!
-//! A learner that takes part in a snapshot transfer also *pins* the slots that follow the snapshot.
-//! Pinned slots are kept for as long as that learner is connected. The reports and pins of
-//! observers don't count.
+//! A learner that sends a snapshot to a peer also *pins* the slots that follow the snapshot,
+//! because the peer will need them to catch up. Pinned slots are kept until the learner releases
+//! them or disconnects. The reports and pins of observers don't count.
 
 use std::collections::BTreeMap;
 

@@ -46,8 +46,9 @@ pub struct Settings {
     /// Whether learners log every write.
     pub audit_log: bool,
     /// A learner keeps at least this many seconds of history, even if that exceeds the size limit
-    /// `history_bytes`. The value is 600, or 0 if `history_bytes` is set explicitly. It is not a
-    /// key of the file.
+    /// `history_bytes`. The cluster file has no key for this field. The value is 0 if
+    /// `history_bytes` is set explicitly, so that the size limit always applies. Otherwise it is
+    /// 600.
     #[serde(skip)]
     pub history_s: u64,
     /// Whether `join_bytes_per_s`, which limits how fast a new learner fetches the state, is set
@@ -89,8 +90,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The key of the memory limit. An [`Override`] may set it, although it belongs to
-    /// `[settings]`.
+    /// The key of the memory limit. An [`Override`] normally sets a key of `[tuning]`, but may also
+    /// set this key of `[settings]`.
     #[doc(hidden)]
     pub const MEMORY_KEY: &'static str = "memory_bytes";
     /// The key of the automatic disk replacement, which an override may also set.
@@ -130,7 +131,7 @@ impl Settings {
         Settings::parse_with(text, &[])
     }
 
-    /// Like [`Settings::parse`], but also applies a process's overrides of `[tuning]`.
+    /// Like [`Settings::parse`], but also applies a process's overrides.
     pub fn parse_with(text: &str, overrides: &[Override]) -> Result<Settings, ClusterError> {
         let file: File = toml::from_str(text)?;
         let placement = file.placement()?;
@@ -149,8 +150,9 @@ impl Settings {
         settings.check().map(|()| settings)
     }
 
-    /// Shrinks the caches and buffers whose sizes aren't set explicitly, so that together they fit
-    /// into `memory_bytes`. With 4 GiB or more, they all keep their default sizes.
+    /// Shrinks the caches and buffers whose sizes aren't set explicitly, each to a fraction of
+    /// `memory_bytes`, but not below a minimum. With 4 GiB or more, they all keep their default
+    /// sizes.
     #[doc(hidden)]
     pub fn fit_tuning(&self, tuning: &mut Tuning, memory_bytes: u64) {
         // Each buffer gets `memory_bytes / divisor`, but at least `least_mib` MiB. The minimum

@@ -32,9 +32,10 @@ pub enum AdminCommand {
     ConfirmVersion(ClusterVersion),
     /// Begins or resumes a restore, and records the source from which the cluster is loaded.
     BeginLoad(Lineage),
-    /// Begins or restarts an import from etcd, which starts by copying all keys. The command
-    /// removes some of the keys and leases that an earlier attempt loaded, and returns how many it
-    /// removed. The importer repeats the command until that number is 0.
+    /// Begins or restarts an import from etcd, which starts by copying all keys. The data that an
+    /// earlier attempt loaded must be removed first. Each command removes a limited number of those
+    /// keys or leases, and returns that number. The importer repeats the command until the number
+    /// is 0.
     #[doc(hidden)]
     BeginImport(Lineage),
     /// Replays revisions of the etcd that is being imported, one per step. It stops at the first
@@ -83,8 +84,9 @@ pub enum FollowStep {
 }
 
 /// The renewal slot that a lease records when it is [prolonged](AdminCommand::Prolong) in `slot`.
-/// The result is `slot - 1`, whereas an ordinary renewal records `slot` itself. So the importer can
-/// detect an ordinary renewal even if it follows in the same slot.
+/// The result is `slot - 1`, whereas an ordinary renewal records `slot` itself. The importer
+/// detects an ordinary renewal by a change in the recorded slot. If both recorded `slot`, it would
+/// miss a renewal that follows `Prolong` in the same slot.
 #[doc(hidden)]
 pub fn prolonged_at(slot: Slot) -> Slot {
     Slot(slot.0.saturating_sub(1))

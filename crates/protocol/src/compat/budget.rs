@@ -30,8 +30,8 @@ pub const OPEN_TURNS: u64 = 16;
 const CREDIT_QUANTA: u64 = 128;
 /// Maximum debt of a caller, in quanta.
 const MAX_DEBT_QUANTA: u64 = 2_000;
-/// Maximum ticks that a caller's debt adds to its retry delay. After that time, the other callers
-/// may have become idle.
+/// Maximum ticks that a caller's debt adds to its retry delay. A longer delay could be needless,
+/// because the throttling ends as soon as the other callers become idle.
 const MAX_RETRY_TICKS: u64 = 125;
 /// If a caller has many deferred requests, their retries are spread over up to this many additional
 /// ticks. Early retries would be refused again, and refusals also cost work.
@@ -131,8 +131,8 @@ impl<K: Copy + Ord> Budget<K> {
         )
     }
 
-    /// Pays off one quantum of `caller`'s debt ahead of the next tick, if the debt is then within
-    /// its credit. The next tick pays off that much less.
+    /// Pays off one quantum of `caller`'s debt ahead of the next tick, which then pays off that
+    /// much less. Does nothing if the remaining debt would still exceed the caller's credit.
     pub fn advance(&mut self, caller: K) {
         let quantum = self.quantum_bytes;
         if let Some(own) =
@@ -150,10 +150,11 @@ impl<K: Copy + Ord> Budget<K> {
         let waiting = || self.accounts.values().filter(|account| account.waiting_ticks > 0);
         let within_credit = waiting().filter(|account| account.debt <= CREDIT_QUANTA * quantum);
 
-        // Each waiting caller that is within its credit limits how much debt this tick pays off.
-        // Its limit is a multiple of its own usage per tick, but at least a minimum that grows with
-        // the time since its last request. The minimum stays at one quantum for the first ticks,
-        // because that request may still be in progress.
+        // This tick pays off the same `share` of every debt. To protect the light callers, each
+        // waiting caller that is within its credit sets an upper limit for the share, its
+        // `allowance`. The allowance is a multiple of that caller's own usage per tick, but at
+        // least a minimum that grows with the time since its last request. The minimum stays at one
+        // quantum for the first ticks, because that request may still be in progress.
         let allowance = |account: &Account| {
             (account.recent_usage / 8 * USAGE_FACTOR)
                 .max((WAITING_TICKS - account.waiting_ticks).saturating_sub(1).max(1) * quantum)

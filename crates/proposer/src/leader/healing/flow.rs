@@ -19,7 +19,7 @@ use synod_protocol::{Slot, SlotRange};
 /// is 1.
 const WINDOW: usize = 3;
 /// A batch has as many bytes as the link delivers in this many ticks. A tick is longer than a round
-/// trip.
+/// trip, so sending a batch takes longer than waiting for its reply.
 const TICKS_PER_BATCH: u64 = 4;
 /// The minimum size of a batch is `heal_bytes` divided by this number.
 const MAX_DIVISOR: u64 = 32;

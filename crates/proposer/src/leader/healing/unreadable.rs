@@ -1,13 +1,14 @@
 //! Detects that healing needs a chosen value which is corrupt on all of its *holders*, the
-//! acceptors whose held prefix includes the slot. The leader can then run Phase 1 again, to recover
-//! the value from the votes of the other acceptors.
+//! acceptors whose held prefix includes the slot. Other acceptors may have voted for the value
+//! without being holders, for example because they lack an earlier slot. So the leader can run
+//! Phase 1 again, to recover the value from their votes.
 //!
-//! A value counts as unreadable at an acceptor only if there are two signs of it:
+//! A value counts as unreadable at an acceptor only if both of these signs are present:
 //!
-//! - The acceptor hasn't answered a Fetch that begins with this value. That is how it reacts to a
-//!   corrupt vote, but the cause could also be a slow disk.
-//! - The acceptor has reported corruption. But that report doesn't say exactly which slots are
-//!   affected.
+//! - The acceptor hasn't answered a Fetch that begins with this value. An acceptor stays silent if
+//!   its vote is corrupt. This sign alone isn't enough, because the cause could be a slow disk.
+//! - The acceptor has reported corruption. This sign alone isn't enough, because the report doesn't
+//!   say exactly which slots are affected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
