@@ -24,8 +24,9 @@ use crate::membership::roster::Rosters;
 use crate::transport::handshake::Members;
 pub use sightings::Sightings;
 
-/// The maximum number of characters in a `ClusterName`, and of addresses in a `Layout`. With these
-/// limits, an `Introduction` fits into the small frames that are allowed during the handshake.
+/// The maximum number of characters in a `ClusterName`, and of addresses in a `Layout`. Any more
+/// are dropped, so that an `Introduction` fits into the small frames that are allowed during the
+/// handshake.
 const MAX_INTRODUCED: usize = 200;
 
 /// A cluster's human-readable name. Unlike the cluster's ID, it survives restores and recoveries.
@@ -72,8 +73,9 @@ pub struct Introduction {
     /// Whether the sender is in contact with a working cluster. The test depends on the sender:
     ///
     /// - A proposer or learner must be connected to a quorum of acceptors.
-    /// - An acceptor that dials must be connected to any other daemon.
-    /// - An acceptor that replies must have a leader that receives its votes.
+    /// - An acceptor that has dialed this connection must be connected to at least one other
+    ///   daemon.
+    /// - An acceptor that was dialed must be voting for a leader, and be connected to that leader.
     pub has_quorum: bool,
     /// From the side that dialed: whether the dialed address is in the sender's current roster.
     pub lists_receiver: bool,
@@ -102,7 +104,10 @@ impl Starts {
 
     /// Whether this directory may be the directory that reported `other`, or a later copy of it. In
     /// that case, this list includes the last start of `other`. For example, `1, 2, 3` may continue
-    /// `1, 2`, but not `1, 9`. Also true if the lists are too incomplete to rule it out.
+    /// `1, 2`, but not `1, 9`.
+    ///
+    /// Also true if either list is empty. And it is true if this list is full and shares no start
+    /// with `other`, because it may have dropped the starts of `other` since.
     pub fn may_continue(&self, other: &Starts) -> bool {
         let reaches_back = self.0.len() < Starts::KEPT || self.0.iter().any(|id| other.0.contains(id));
         self.0.is_empty() || !reaches_back || other.0.last().is_none_or(|last| self.0.contains(last))
@@ -154,7 +159,7 @@ pub struct Profile {
     /// The cluster's newest known rosters, or the default value if they are unknown.
     pub rosters: Rosters,
     /// Whether the cluster's servers formed it automatically and with an empty store. Only those
-    /// servers know this.
+    /// servers know this, so the field is false in every other process.
     pub is_unattended: bool,
     /// The source from which the cluster's state was loaded, if a learner has been asked for it.
     /// The roster normally names the source too. It doesn't if the cluster was formed before the

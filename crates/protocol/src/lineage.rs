@@ -6,9 +6,9 @@
 //! archives.
 //!
 //! A cluster that is formed in order to be loaded must not serve its empty store before the load
-//! begins. So the disk ids in its first roster have a special bit pattern. A leader that sees this
-//! pattern proposes a fixed value for the first slot, and applying that value begins the loading
-//! stage.
+//! begins. So it is marked when it is formed: the ids of its acceptors' disks, which its first
+//! roster lists, have a special bit pattern. A leader that sees this pattern proposes a fixed value
+//! for the first slot, and applying that value begins the loading stage.
 
 use serde::{Deserialize, Serialize};
 
@@ -52,7 +52,8 @@ pub struct Lineage {
     pub checksum: u64,
     /// The backup's revision.
     pub revision: Revision,
-    /// The number of revisions that the cluster skips after the backup's revision.
+    /// The number of revisions that the cluster skips after the backup's revision, so that it
+    /// doesn't reuse the revisions of writes that the backup lacks.
     pub skip: u64,
     /// Whether the state was loaded by `synod admin recover`.
     pub is_recovery: bool,
@@ -83,9 +84,10 @@ impl Lineage {
         Revision(self.revision.0.saturating_add(self.skip))
     }
 
-    /// Combines this lineage with `other`, whose restore resumes this unfinished restore. The
-    /// result has the larger `skip`. Clients use revisions as fencing tokens, so the revision must
-    /// rise by at least as much as either restore promised.
+    /// The lineage to use when an interrupted restore is run again. `self` is the lineage of the
+    /// interrupted run, and `other` that of the new run. The result has the larger `skip`. Clients
+    /// use revisions as fencing tokens, so the revision must rise by at least as much as either run
+    /// promised.
     #[must_use]
     pub fn resumed_by(self, other: Lineage) -> Lineage {
         Lineage {

@@ -3,9 +3,9 @@
 //! it can read that directory.
 //!
 //! A key is a bearer secret, which the dialing process sends in the handshake. To verify a key, the
-//! receiver dials the listed address of the key's member, and asks for the digest of the key. Any
-//! process may ask for that digest. So the scheme trusts whichever process answers at a listed
-//! address.
+//! receiver dials the key's member at its address in the member list, and asks for the digest of
+//! that member's key. The presented key must have the same digest. Any process may ask for the
+//! digest. The scheme trusts whichever process answers at a listed address.
 //!
 //! The members share no secret. So a joining member doesn't have to be given one, and a removed
 //! member can't keep one.
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 /// The secret of one member.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberKey {
-    /// The member's number.
+    /// The member's number, such as 2 for the server that runs a2, p2 and l2.
     pub number: u16,
     /// Random bits.
     pub secret: u128,

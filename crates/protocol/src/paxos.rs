@@ -84,8 +84,9 @@
 //!   with the same marker value. Slot 1 then never has any other value, not even a no-op. Assume
 //!   that this function isn't called.
 //! - **Limits on memory and disk.** A promise is sent in *chunks*. Old values stay on disk, and are
-//!   loaded into a message just before it leaves. A full disk skips votes. Assume that every
-//!   promise has one chunk, that every value is in memory, and that every vote fits.
+//!   loaded into a message just before it leaves. An acceptor doesn't cast a vote that doesn't fit
+//!   on its disk. Assume that every promise has one chunk, that every value is in memory, and that
+//!   every vote fits.
 //! - **The field `attachment`** of a quorum system has nothing to do with quorums. Ignore it.
 //!
 //! Ids such as S4 and M5 name the rules in `deploy/docs/specification.md`.

@@ -20,7 +20,8 @@ pub const SLOW_TARGET: &str = "slow_request";
 /// Keys and names are truncated to this many bytes in the logs.
 const MAX_BYTES: usize = 256;
 
-/// A client reports a write to its learner if the write takes at least this long.
+/// A client reports a write to its learner if the write takes at least this long. The learner can't
+/// time the whole write itself, because writes go directly to the leader.
 pub const REPORTED_AFTER: Duration = Duration::from_millis(100);
 
 /// A slow write that a client of Synod's own protocol reports for the slow request log.
@@ -28,7 +29,8 @@ pub const REPORTED_AFTER: Duration = Duration::from_millis(100);
 pub struct SlowWrite {
     /// The kind of operation.
     pub kind: WriteKind,
-    /// The write's key, or the keys of a transaction's first step. They aren't escaped yet.
+    /// The write's key, or the keys of a transaction's first put, delete or read. They aren't
+    /// escaped yet.
     pub keys: Option<KeyRange>,
     /// How long the client waited for the write.
     pub duration_ms: u64,

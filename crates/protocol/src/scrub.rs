@@ -34,7 +34,8 @@ pub struct ScrubReport {
     pub running: Option<ScrubProgress>,
     /// The last scrub that this process has completed.
     pub last: Option<ScrubResult>,
-    /// The number of corrupt files that any reader has found since the process started.
+    /// The number of corrupt files found since the process started, whether by a scrub or by any
+    /// other read.
     pub found_total: u64,
     /// Each corruption that isn't repaired yet, with its consequence and remedy.
     pub unrepaired: Vec<String>,
@@ -58,8 +59,8 @@ pub struct ScrubResult {
     pub files: u64,
     /// The number of bytes that the scrub read.
     pub bytes: u64,
-    /// The names of the corrupt files, including those that other readers have found since the
-    /// scrub before it.
+    /// The names of the corrupt files. This includes the files that other reads have found corrupt
+    /// since the previous scrub.
     pub corrupt: Vec<String>,
     /// The files that couldn't be checked, each with the error. They may be intact.
     pub unchecked: Vec<String>,

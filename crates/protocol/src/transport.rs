@@ -6,8 +6,8 @@
 //! Timeouts are derived from round trips, and the transport doesn't estimate bandwidth. But a
 //! megabyte takes four seconds at 2 Mbit/s, and delays the pings and heartbeats behind it for just
 //! as long. That must not look like a failure. So while the bytes of an incomplete frame keep
-//! arriving, the reader reports *progress*. It reports both to its own process and, with
-//! [`Control::Receiving`](crate::Control::Receiving), to the sender.
+//! arriving, the receiving end of the connection reports *progress*. It reports both to its own
+//! process and, with [`Control::Receiving`](crate::Control::Receiving), to the sender.
 //!
 //! Both ends then know that a *transfer* is under way on their connection. During a transfer, the
 //! peer counts as alive, and no message or request to it is repeated, because TCP will deliver the
@@ -28,9 +28,9 @@ pub mod timeouts;
 
 use std::time::Duration;
 
-/// A reader reports progress once it has been receiving incomplete frames for this long, and then
-/// repeats the report at this interval. The interval is well below the shortest timeout of a
-/// request.
+/// The receiving end of a connection reports progress once it has been receiving incomplete frames
+/// for this long, and then repeats the report at this interval. The interval is well below the
+/// shortest timeout of a request.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_millis(15);
 
 /// A transfer counts as under way for this long after its last progress. This is longer than TCP

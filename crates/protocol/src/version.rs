@@ -120,7 +120,7 @@ impl BatchVersion {
     /// * The total size of all keys and values can be limited by a storage quota.
     /// * Leases can be restored.
     /// * A transaction may have more conditions and steps, and delete any number of keys.
-    /// * When a large range or lease is deleted, the state hash covers only its first keys.
+    /// * Deleting a range or a lease adds at most the first 512 deleted keys to the state hash.
     pub const V2: BatchVersion = BatchVersion(1);
     /// Cluster version 3:
     ///

@@ -67,8 +67,9 @@ pub(crate) fn compare_keys<S: Storage, T: Storage>(
     let revision = older.revision();
 
     // Each key of the newer state that was created at or before `revision` must also exist in the
-    // older state. If the key hasn't been modified since, both records must be identical.
-    // Otherwise, the older record must have a lower version.
+    // older state. If the key hasn't been modified since, both records must have the same metadata
+    // and value. Otherwise, the older record must have the same creation revision and a lower
+    // version.
     let is_consistent = |key: &[u8], new: &Record| {
         let is_earlier = |old: Record| match new.stamp.modified <= revision {
             true => old.stamp == new.stamp && old.value == new.value,

@@ -27,9 +27,9 @@ impl Budget {
         memory_bytes <= self.0 / 4
     }
 
-    /// Whether a backup of this size may be loaded into memory. The state is assumed to be four
-    /// times as large as its backup, because very small keys need several times as much space in
-    /// memory.
+    /// Whether a backup of this size may be loaded into memory. The loaded state is assumed to be
+    /// four times as large as the backup, because very small keys take several times more space in
+    /// memory than in a backup.
     pub(crate) fn holds_backup(self, bytes: u64) -> bool {
         bytes <= MAX_BACKUP_BYTES.get() && self.holds_state(4 * bytes)
     }

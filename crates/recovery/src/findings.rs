@@ -77,7 +77,7 @@ pub(crate) struct Findings {
     /// If the base is a backup that an earlier recovery has saved, the conclusion of that
     /// recovery's report.
     pub(crate) earlier: Option<Conclusion>,
-    /// The values that the votes add to the base.
+    /// The values that were picked from the acceptors' votes for the slots after the base.
     pub(crate) choice: Choice,
     /// The last slot that is certain.
     pub(crate) certain: Point,
@@ -375,7 +375,7 @@ impl Findings {
     }
 }
 
-/// Formats a line for each command in these slots that may change the keys, leases or users.
+/// Formats a line for each command in these slots, except for the commands that `describe` omits.
 fn list_commands<'a>(values: impl Iterator<Item = (Slot, &'a Value)>, is_full: bool) -> String {
     let lines = values.flat_map(|(slot, value)| {
         let commands = commands(value.bytes()).flatten().filter_map(Command::unsigned);

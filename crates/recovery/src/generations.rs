@@ -35,7 +35,8 @@ impl From<ClusterId> for PartialClusterId {
 }
 
 impl PartialClusterId {
-    /// The id from which the successor of this cluster derives its disk ids.
+    /// The id that a recovery of this cluster hashes into the new cluster's disk ids: the full id,
+    /// or the low 32 bits if only those are known.
     pub(crate) fn replaced_id(self) -> ClusterId {
         self.id.unwrap_or(ClusterId(self.low_bits.into()))
     }

@@ -48,9 +48,9 @@ pub(crate) fn read<D: Disk>(disk: D, after: Slot) -> (Option<(Head, AcceptorVote
         // those slots as held: the slots were chosen, but possibly with other values than this
         // acceptor voted for.
         JournalItem::Record { record: Record::Truncated { floor }, .. } => held = held.max(floor.previous()),
-        // Each segment begins with a copy of the `Head`. The first segment's copy predates the
-        // acceptor's joining, so add the cluster to it here. A corrupt journal may have no later
-        // copy.
+        // Each segment begins with a copy of the `Head`, and `last_head` is the latest such copy. A
+        // copy from before the acceptor joined its cluster doesn't name that cluster. So apply this
+        // record to it, because a corrupt journal may have no later copy.
         JournalItem::Record { record: record @ Record::Joined { .. }, .. } => {
             last_head
                 .iter_mut()

@@ -2,9 +2,9 @@
 //! *survivors* of a cluster that has lost its quorum or all its learners. A survivor is a running
 //! process, a data directory, a backup or an archive.
 //!
-//! The newest surviving state is the *base*. For each later slot, a value is picked from the
-//! acceptors' votes by the rule of Paxos Phase 1 ([`choose`]), and applied to the base. A slot is
-//! *certain* if the result is known to match the old cluster up to that slot.
+//! One surviving state, normally the newest, is the *base*. For each later slot, a value is picked
+//! from the acceptors' votes by the rule of Paxos Phase 1 ([`choose`]), and applied to the base. A
+//! slot is *certain* if the result is known to match the old cluster up to that slot.
 //!
 //! The result is an ordinary backup, which is restored into a newly formed cluster. Survivors are
 //! never modified, so a recovery can be repeated when more of them are found.
@@ -70,6 +70,8 @@ pub struct ExamineOptions {
 /// archives at `paths`. With `certain_only`, votes that may never have been chosen are not applied.
 ///
 /// # Errors
+/// `RecoveryError` lists all errors. The main ones are:
+///
 /// - The survivors belong to different clusters or histories.
 /// - No survivor has a state.
 /// - A survivor that couldn't be used is newer than the result.
@@ -96,8 +98,8 @@ pub async fn examine_with(
     survivors.skip_revisions = options.skipped_revisions;
 
     let journals = paths::read_states(&mut survivors, paths)?;
-    // Read the directories first. Several clusters may have running processes, and the directories
-    // determine which of those clusters is recovered.
+    // Read the directories before the running processes. Several clusters may have running
+    // processes, and the directories determine which of those clusters is recovered.
     let after = survivors.votes_needed_after();
     paths::read_journals(&mut survivors, &journals, after)?;
     running::read(&mut survivors, cluster).await?;

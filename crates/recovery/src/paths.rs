@@ -240,9 +240,9 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
     });
     let (time_us, generation, verified, source) = match read {
         Ok(Ok(read)) => read,
-        // A large state is copied to a temporary store, so assume that writing this copy has
-        // failed. The survivor itself is then intact, and must not be skipped. Abort the recovery
-        // instead.
+        // A large state is copied to a temporary store, so an I/O error may come from writing that
+        // copy. The survivor itself may be intact, and skipping it could lose writes. So abort the
+        // recovery.
         Ok(Err(CheckpointError::Io { source, .. })) if is_large => {
             return Err(RecoveryError::Scratch(source));
         }
@@ -264,8 +264,8 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
     Ok(Ok(()))
 }
 
-/// Reads the directory of a learner with the disk engine. Opening a store cleans up its files, so
-/// this opens a copy.
+/// Reads the directory of a learner that keeps its keys in a store on disk. Opening a store may
+/// modify its files, so this opens a copy.
 fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let copy = tempfile::tempdir_in(&survivors.scratch).map_err(RecoveryError::Scratch)?.keep();
     let verify = || -> Result<_, Box<dyn std::error::Error>> {
@@ -317,8 +317,8 @@ enum CopyError {
     Write(io::Error),
 }
 
-/// Copies a store. Table files are immutable, so they are linked instead of copied. `has_tables` is
-/// set if `from` is the directory of the tables.
+/// Copies a store. The table files of its LSM tree are immutable, so they get symbolic links
+/// instead of copies. `has_tables` is set if `from` is the directory of the tables.
 fn copy_store(from: &Path, to: &Path, has_tables: bool) -> Result<(), CopyError> {
     fs::create_dir_all(to).map_err(CopyError::Write)?;
     for entry in fs::read_dir(from).map_err(CopyError::Read)? {
@@ -368,6 +368,7 @@ fn verify_backup(mut file: File, name: String) -> Result<Candidate, Box<dyn std:
 
 /// Reads the report file that an earlier recovery has saved beside `backup`, if there is one. A
 /// corrupt report is skipped instead of aborting the recovery, because there may be no intact copy.
+/// A report in a newer format does abort it, unless `--without` excludes the backup.
 fn read_facts(survivors: &mut Survivors, backup: &Path) -> Result<Option<Facts>, RecoveryError> {
     let report = report_file::path_of(backup);
     match report_file::read(backup) {
@@ -471,7 +472,7 @@ pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<Pa
 
 /// Adds up to three candidate states from an archive:
 ///
-/// - The newest base backup.
+/// - The archive's newest backup (a *base backup*).
 /// - The state at the slot of the newest `.state` file. That file has the parts of the state other
 ///   than the keys, such as the client sessions.
 /// - The state after the last archived change. Unlike the other two, it lacks the client sessions.

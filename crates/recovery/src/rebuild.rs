@@ -405,9 +405,9 @@ impl Plan<'_> {
             lineage: machine.lineage().or(self.base.generation.lineage),
             disks: self.survivors.acceptors.iter().map(|acceptor| acceptor.disk.id).collect(),
             revision: Some(machine.revision()),
-            // Below cluster version 3, the state has no timestamp of its own. Fall back on the time
-            // that the report shows, but only if that is a slot's timestamp (`is_dated`). A file's
-            // modification time isn't used.
+            // Below cluster version 3, the state has no timestamp of its own. Use the time of the
+            // last applied slot instead, but only if the base `is_dated`. Otherwise that time might
+            // be a file's modification time.
             time_us: machine.time_us().or(self.base.is_dated.then_some(findings.last.time_us)),
             ..Generation::default()
         };
@@ -513,7 +513,7 @@ impl Plan<'_> {
         let mut choice = choose(base, &self.survivors.acceptors);
 
         // The votes of a quorum normally prove that no acknowledged write is missing
-        // (`is_complete`). There are two exceptions:
+        // (`is_complete`). Two exceptions are checked here, and another after the replay:
         // - No acceptor has reached the base's slot, so the acceptors were rolled back.
         // - The base is uncertain, so it may have applied a value that wasn't chosen.
         choice.is_complete &= self.is_voted(base) && is_certain;
@@ -602,7 +602,8 @@ impl Plan<'_> {
     /// archive. Does nothing if one of the `applied` values has already set the quota.
     ///
     /// The quota comes from the last command that set it before the base, if the acceptors still
-    /// hold that command. Otherwise, it comes from the base's file.
+    /// hold that command and all later values up to the base. Otherwise, it is the quota that the
+    /// backup or archive has recorded.
     fn keep_quota<S: Storage>(&self, machine: &mut StateMachine<S>, applied: &[Value]) {
         let quota_in = |value: &Value| {
             let calls = commands(value.bytes()).flatten().filter_map(Command::unsigned);
@@ -708,7 +709,7 @@ impl Plan<'_> {
     /// - A quorum of acceptors has survived, but none of them has reached the backup's slot.
     /// - An acceptor holds a different value for the backup's slot.
     /// - The backup says that a session was last used in some slot, but the chosen value of that
-    ///   slot has no command of that session.
+    ///   slot has no command of that session, and opens no session.
     fn is_foreign<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
         let is_absent = |(session, slot): (SessionId, Slot)| {
             let is_own = |(_, command)| match command {

@@ -36,8 +36,9 @@ pub(crate) struct Facts {
     pub(crate) cluster: Option<ClusterId>,
     /// The earlier clusters from which the old cluster descends.
     pub(crate) predecessors: Predecessors,
-    /// The report's statements about which writes are certain and which may be missing. This is
-    /// `None` only for a truncated report of release 0.1.3 or earlier, whose text has to be parsed.
+    /// The report's statements about which writes are certain and which may be missing. Reports of
+    /// releases up to 0.1.3 have no JSON, so the statements are parsed from their text. This is
+    /// `None` only if such a report is truncated.
     pub(crate) conclusion: Option<Conclusion>,
 }
 

@@ -4,12 +4,13 @@
 //!
 //! The inputs are what the process knows (`Caller`) and the answers that it has collected
 //! (`Sightings`). The result is a `Verdict`: stay, move, wait or refuse. The policy does no I/O,
-//! and has no clock. The manual describes it in `guarantees.md`, under "Which cluster answers".
+//! and has no clock. The manual describes it in `cluster-identity.md`.
 //!
 //! - A process that has data stays with the cluster of that data.
 //! - A new process without data prefers, in this order: a successor, a cluster with the configured
 //!   name, a cluster that can still form a quorum, and the cluster with more of the configured
-//!   addresses.
+//!   addresses. A proposer or learner first ranks only the clusters that list it as a member, and
+//!   ranks all clusters if that gives no choice.
 //! - A client leaves its cluster only for a cluster that has replaced it.
 //! - A server that forms a cluster automatically refuses to run a twin. A twin is an empty cluster
 //!   that has the name of an existing cluster, and runs on a server that the existing cluster still
@@ -57,7 +58,7 @@ pub enum Caller<'a> {
     Member(&'a Profile, &'a Introduction),
     /// `synod status` asks whether a process that has answered belongs to the right cluster. The
     /// fields are the cluster that the command is meant for, if known, and the cluster of that
-    /// process.
+    /// process. The variant has nothing to do with observers in the sense of read replicas.
     Observer(Option<&'a Profile>, &'a Profile),
 }
 
@@ -66,7 +67,7 @@ pub enum Caller<'a> {
 pub struct Daemon<'a> {
     /// The daemon's id.
     pub node: NodeId,
-    /// The cluster name in the daemon's file, or the name of its server's cluster.
+    /// The cluster's name: from the daemon's cluster file, or from its server if it runs in one.
     pub name: &'a ClusterName,
     /// The daemon's cluster file.
     pub file: &'a Cluster,
@@ -152,9 +153,9 @@ impl Daemon<'_> {
 
         let is_chosen = match self.choose_cluster_to_join(seen) {
             Verdict::Move(chosen, _) => chosen == cluster.id && has_heard_enough,
-            // No cluster answers at the file's addresses any more, not even the process that
-            // reported this cluster's members. Accept this cluster if no other was seen, and its
-            // name matches.
+            // The daemon has learned of this cluster earlier, but no cluster answers at any of the
+            // file's addresses any more. Accept this cluster if no other was seen, and its name
+            // matches.
             Verdict::Wait(_) | Verdict::Stay => !seen.are_mixed() && cluster.may_be_called(Some(self.name)),
             refusal @ Verdict::Refuse(_) => return refusal,
         };
@@ -181,7 +182,7 @@ fn compare_directories(stored: &[Profile]) -> Verdict {
 /// Determines whether a server must stop because its own cluster is a twin of the cluster that
 /// contacted it. Two further conditions must hold:
 ///
-/// - Both clusters have a quorum.
+/// - Both clusters have a quorum. A twin with a single acceptor is assumed to have one.
 /// - At least half of the twin's acceptors are at addresses of the other cluster.
 ///
 /// Without them, the other cluster might only be a test restore that has borrowed this host.
@@ -218,8 +219,9 @@ fn observe(own: Option<&Profile>, other: &Profile, seen: &Sightings) -> Verdict 
         return Verdict::Refuse(Reason::ForeignCluster(own.clone().into(), other.clone().into()));
     }
 
-    // The current cluster is the one with the most acceptors that answered. A process of any other
-    // cluster is left over from before a restore.
+    // Find the cluster that is in use (`theirs`). Some of its acceptors must have answered. It is
+    // `own` if that is known, and otherwise the cluster with the most such acceptors. A process of
+    // any other cluster is left over from before a restore.
     let formed = seen.clusters().filter(|it| acceptors(it) > 0 && own.is_none_or(|own| own.id == it.id));
     match formed.max_by_key(|cluster| acceptors(cluster)) {
         Some(theirs) if theirs.id != other.id => Verdict::Wait(Reason::LeftOver(other.id)),

@@ -75,8 +75,9 @@ impl Sightings {
         self.profile((*self.answers.get(&(node, address.into()))?)?)
     }
 
-    /// Whether a Phase-1 quorum of the cluster's acceptors has answered. If so, at least one of the
-    /// answers came from an acceptor that knows the newest roster.
+    /// Whether a Phase-1 quorum of the cluster's acceptors has answered. If a newer roster has
+    /// taken effect, at least one of these acceptors knows of it, because a Phase-2 quorum had to
+    /// vote for the change.
     pub fn has_reached_quorum(&self, cluster: &Profile) -> bool {
         let quorums = &cluster.rosters.now.quorums;
         let answers = |acceptor: &NodeId| self.nodes_of(cluster.id).any(|node| node == *acceptor);

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::DiskId;
 use crate::membership::roster::Rosters;
 
-/// Below cluster version 3, positions are rounded down to a multiple of this many records, so a
-/// smaller rollback may go unnoticed. From version 3 on, a reported position is never lower than
-/// the position of the last vote.
+/// Positions are rounded down to a multiple of this many records, so a smaller rollback may go
+/// unnoticed. From cluster version 3 on, an acceptor doesn't round below its last vote. For
+/// example, with 540 records and the last vote in record 523, it reports 523 instead of 500.
 pub const POSITION_STEP: u64 = 100;
 
 /// A disk, and a position that it has certainly reached.

@@ -146,8 +146,8 @@ impl Placement {
 pub struct PlacementEdits {
     /// The revision and the location of each edited member.
     members: BTreeMap<NodeId, (u64, Location)>,
-    /// The gateway that the latest `MoveLeader` request of the etcd API named: the revision of this
-    /// entry, and the gateway's member ID.
+    /// The revision of this entry, and the member ID of the gateway that the latest `MoveLeader`
+    /// request of the etcd API chose as the leader.
     gateway: (u64, Option<u64>),
 }
 

@@ -11,10 +11,10 @@ use crate::ids::{ClusterId, DiskId};
 /// How many recoveries are remembered.
 const MAX_PREDECESSORS: usize = 32;
 
-/// One disk id for each recovery, with the latest recovery last. Each id
-/// [succeeds](DiskId::succeeds) the cluster that the recovery replaced, which means that it
-/// contains a checksum of that cluster's ID. The list can't have the cluster IDs themselves,
-/// because earlier releases recorded only these disk ids.
+/// The predecessors, with the most recent last. Each is represented by the id of a disk in the
+/// cluster that replaced it. Such an id contains a checksum of the predecessor's cluster ID, which
+/// [succeeds](DiskId::succeeds) tests for. The list can't have the cluster IDs themselves, because
+/// earlier releases recorded only these disk ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessors(Vec<DiskId>);
 

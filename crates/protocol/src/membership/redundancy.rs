@@ -1,5 +1,5 @@
-//! Redundancy: how many disks of each kind a cluster may lose without losing an acknowledged write.
-//! The leader and the operator's commands share this calculation.
+//! Redundancy: how many disks of each kind a cluster may lose, and still keep working with all
+//! acknowledged writes. The leader and the operator's commands share this calculation.
 
 use crate::quorum::QuorumSystem;
 

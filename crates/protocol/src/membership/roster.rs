@@ -161,9 +161,11 @@ impl Roster {
         self.addresses.contains_key(&node.into())
     }
 
-    /// The ID of the cluster that is formed with this roster as its first roster. The ID depends on
-    /// the acceptors' disks. So forming again with other disks creates a different cluster, and the
-    /// processes of the two refuse each other (rule S12).
+    /// The ID of the cluster that is formed with this roster as its first roster. `formation` is a
+    /// number that identifies the attempt to form it.
+    ///
+    /// The ID depends on the acceptors' disks. So forming again with other disks creates a
+    /// different cluster, and the processes of the two refuse each other (rule S12).
     pub fn cluster(&self, formation: u128, limits: &Limits) -> ClusterId {
         self.cluster_of(formation, &self.disks, limits)
     }
@@ -186,8 +188,8 @@ impl Roster {
 pub struct Rosters {
     /// The newest roster that is known to be in effect.
     pub now: Arc<Roster>,
-    /// The ballot at which `now` took effect. A lower ballot can't be used with this roster (rule
-    /// M7).
+    /// The ballot in which the acceptors voted `now` into effect. A lower ballot can't be used with
+    /// this roster (rule M7).
     pub since: Ballot,
     /// The next roster, and the ballot of the latest vote for it. The next roster may have taken
     /// effect already, without this process knowing.

@@ -13,8 +13,8 @@ use crate::ids::{Revision, Slot};
 pub enum HistoryRequest {
     /// Asks for a page of all changes from a slot on.
     Page {
-        /// The first slot, and the number of that slot's history entries that the client already
-        /// has.
+        /// Where the page begins: a slot, and how many of that slot's history entries to skip
+        /// because the client already has them.
         from: (Slot, u64),
     },
     /// Asks the learner to retain the history that an archive hasn't copied yet.

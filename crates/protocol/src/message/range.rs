@@ -162,18 +162,18 @@ impl RangeQuery {
     }
 
     /// Asks for the number of the roster that is in effect. The reply has the number as the count
-    /// of a [`RangePage`]. The result includes every roster that a quorum has recorded, because a
-    /// quorum read restarts when it learns of a newer roster. The query needs cluster version 4 or
-    /// later.
+    /// of a [`RangePage`]. The number is at least that of any roster that a quorum has recorded,
+    /// because a quorum read restarts when it learns of a newer roster. The query needs cluster
+    /// version 4 or later.
     #[doc(hidden)]
     pub fn roster_number(id: u64) -> RangeQuery {
         RangeQuery { id, ..RangeQuery::without_keys(QueryKind::Gateways, Consistency::Linearizable) }
     }
 
     /// Asks for the results of the client's own transaction at `revision`. A client needs this
-    /// after deleting a large range, because learners count the deleted keys only afterwards. The
-    /// reply is [`ToClient::Done`](super::ToClient::Done), or `Busy` while the keys are being
-    /// counted.
+    /// after deleting a large range. Learners hide such a range immediately, but count its keys in
+    /// the background, so the first reply lacks the count. The reply to this query is
+    /// [`ToClient::Done`](super::ToClient::Done), or `Busy` while the keys are being counted.
     pub fn txn_results(revision: Option<Revision>) -> RangeQuery {
         RangeQuery { revision, ..RangeQuery::without_keys(QueryKind::Steps, Consistency::Linearizable) }
     }

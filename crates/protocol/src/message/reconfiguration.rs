@@ -18,7 +18,8 @@ pub struct ReconfigRequest {
     /// The next roster, which directly follows the roster that is in effect.
     pub heir: Roster,
     /// The acceptors of the next roster that the leader need not wait for: they may lack slots or
-    /// be unreachable. All other acceptors must catch up first. A new disk must always catch up.
+    /// be unreachable. All other acceptors must catch up first. So must an acceptor whose disk
+    /// isn't in the current roster, even if it is listed here.
     pub without: BTreeSet<AcceptorId>,
 }
 
@@ -54,6 +55,7 @@ pub struct ReconfigProgress {
     pub silent: Vec<AcceptorId>,
     /// The largest number of slots that an acceptor lacks, among those that aren't in `silent`.
     pub slots: u64,
-    /// Learners that must still write a checkpoint.
+    /// The next roster's learners that must still write a checkpoint. A change of the learners
+    /// waits until enough of them have saved the slots from before the change.
     pub learners: Vec<LearnerId>,
 }

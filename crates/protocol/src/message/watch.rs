@@ -13,9 +13,10 @@ use crate::keys::{KeyRange, Record};
 /// keeps nothing for the watch between two requests. So a slow watcher costs it nothing, and any
 /// other learner can continue the watch.
 ///
-/// A learner answers a client's requests in order, which lets the client track an idle watch.
-/// Suppose that a watch is still unanswered when the [`RangePage`](super::RangePage) of a later
-/// query arrives. Then none of the watched keys has changed up to that page's revision.
+/// The order of a learner's replies lets a client track an idle watch. Suppose that a watch is
+/// still unanswered when the [`RangePage`](super::RangePage) of a later query arrives. Then none of
+/// the watched keys has changed up to that page's revision, because the learner would have sent
+/// such a change first.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WatchRequest {
     /// The client's id for the request. It must be higher than the ids of the client's earlier

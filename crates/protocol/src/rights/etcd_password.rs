@@ -8,9 +8,9 @@ use crate::codec::hash_of;
 
 /// The bcrypt hash that accompanies one of Synod's stored password hashes.
 ///
-/// The bcrypt hash refers to Synod's own salted hash by its id, and doesn't name a user. So it
-/// becomes obsolete when the password changes, and can never bring back an old password. Synod
-/// doesn't use it for authentication or tokens.
+/// This record doesn't name a user. Instead, `id` identifies Synod's own salted hash of the same
+/// password. So the record becomes obsolete when the password changes, and can never bring back an
+/// old password. Synod doesn't use it for authentication or tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EtcdPassword {
     /// The [id](EtcdPassword::id_of) of Synod's own hash of the same password.

@@ -53,7 +53,8 @@ impl<R> WriteAhead<R> {
         self.messages.len()
     }
 
-    /// A waiting message, so that values which were evicted from memory can be loaded into it.
+    /// Gives access to a waiting message. The caller uses this to load values from disk into the
+    /// message, if they were evicted from memory.
     pub(super) fn message_mut(&mut self, index: usize) -> &mut Message {
         &mut self.messages[index].1
     }

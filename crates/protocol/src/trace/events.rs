@@ -1,4 +1,4 @@
-//! Trace events, and the request with which a monitor fetches them.
+//! Trace events, and the request with which a monitor, such as `synod top`, fetches them.
 //!
 //! Each daemon keeps its events in two bounded buffers. One has the latest messages about slots,
 //! and the other has rarer events, such as elections. Events contain no keys or values, and any
@@ -21,7 +21,8 @@ pub struct TraceEvent {
     pub seq: u64,
     /// The time of the event, in microseconds on the process's own clock.
     pub at_us: u64,
-    /// Microseconds that the disk sync before this message took; 0 if there was none.
+    /// For a sent message, the duration of the disk sync that it had to wait for, in microseconds.
+    /// 0 if there was none.
     pub sync_us: u32,
     /// The other process.
     pub peer: NodeId,

@@ -300,7 +300,8 @@ impl HandshakeRefusal {
         matches!(self, HandshakeRefusal::NotReady { .. } | HandshakeRefusal::NotServed { .. })
     }
 
-    /// Whether the caller and this process have different cluster files.
+    /// Whether the refusal suggests that the two processes have different cluster files: their
+    /// limits differ, or another node answers at the dialed address.
     pub fn is_mismatch(&self) -> bool {
         matches!(self, HandshakeRefusal::Limits { .. } | HandshakeRefusal::WrongAddress { .. })
     }

@@ -25,7 +25,8 @@ const PING_INTERVAL: Duration = Duration::from_millis(250);
 #[doc(hidden)]
 pub const STEADY_PING_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_SPREAD: Duration = Duration::from_millis(10);
-/// How long a client waits for a daemon's pong, in addition to twice the usual round trip.
+/// How long a client waits for a daemon's pong, in addition to twice the usual round trip (see
+/// `Keepalive::round_trip_time`).
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(400);
 /// Like `CLIENT_TIMEOUT`, for a ping between two daemons.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,8 +68,8 @@ pub struct Keepalive {
     samples: [Option<Duration>; 4],
     /// The usual round trip.
     round_trip: Option<Duration>,
-    /// When the outstanding ping was sent. If a transfer delays the ping, this is instead the time
-    /// at which the transfer counts as ended.
+    /// When the outstanding ping was sent, which is when its timeout begins. Whenever a transfer
+    /// makes progress, this is moved to `LINGER` after that moment.
     ping_sent_at: Option<Duration>,
     /// Whether a transfer delays the outstanding ping. Its pong then measures no round trip.
     is_ping_delayed: bool,
@@ -111,8 +112,11 @@ impl Keepalive {
         (self.ping_sent_at, self.next_ping_at) = (None, Duration::ZERO);
     }
 
-    /// Returns the action that is due at `now`. If a peer was declared silent but reconnects
-    /// immediately, it was only busy. This method then doubles its timeout.
+    /// Returns the action that is due at `now`.
+    ///
+    /// The first ping after the peer was declared silent also adjusts the timeout. If the new
+    /// connection came up within one timeout, the peer was only busy, and the timeout doubles.
+    /// Otherwise the timeout returns to its initial value.
     pub fn poll(&mut self, now: Duration) -> KeepaliveAction {
         match self.ping_sent_at {
             Some(ping_sent_at) if now < ping_sent_at + self.pong_timeout() => KeepaliveAction::Wait,

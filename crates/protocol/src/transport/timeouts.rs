@@ -29,13 +29,13 @@ use crate::membership::roster::Roster;
 const MAX_ROUND_TRIP_MS: u64 = 2_000;
 
 /// The maximum pace. An election timeout above this value doesn't slow down heartbeats, retries or
-/// ticks any further.
+/// periodic timers any further.
 const MAX_PACE_MS: u64 = 1_000;
 /// The longest time between two of a leader's periodic checks. These checks also drive the timeouts
 /// of a reconfiguration.
 const MAX_CHECK_MS: u64 = 500;
-/// A requester keeps repeating its request for a membership change. If the requests stop, the
-/// leader waits at least this long before it aborts the change, so that the requester can
+/// The process that wants a membership change keeps repeating its request. If the requests stop,
+/// the leader waits at least this long before it aborts the change, so that this process can
 /// reconnect.
 const MIN_UNREQUESTED_MS: u64 = 1_250;
 
@@ -63,7 +63,7 @@ pub struct RoundTrips {
     /// The time until a quorum of acceptors has answered.
     pub quorum_ms: u64,
     /// The time until the slowest peer has answered. Collecting a quorum of votes may take this
-    /// long, because some acceptors may answer without voting.
+    /// long, because a nearer acceptor may be unable to vote, for example if its disk is full.
     pub farthest_ms: u64,
 }
 
@@ -168,10 +168,12 @@ impl Timeouts {
         let RoundTrips { quorum_ms, farthest_ms } = trips;
         let pace = |of: u64| (election_timeout_ms.min(MAX_PACE_MS) / of).max(1);
 
-        // How long a healthy peer may seem silent: the configured timeout, a round trip, and the
-        // longer of two further delays. One is a second round trip, which an acceptor needs after
-        // its promise to hear from the new leader. The other is two syncs, because on a slow disk a
-        // request waits for the sync that is in progress, and then for its own.
+        // How long a healthy peer may seem silent: the configured timeout, plus a round trip, plus
+        // the longer of these two delays:
+        // - A second round trip. After its promise, an acceptor needs that long to hear from the
+        //   new leader.
+        // - Two syncs. On a slow disk, a request waits for the sync that is in progress, and then
+        //   for its own.
         let silence = |trip_ms: u64, sync_ms: u64| election_timeout_ms + trip_ms + trip_ms.max(2 * sync_ms);
 
         Timeouts {
@@ -179,9 +181,9 @@ impl Timeouts {
             election_timeout_ms: silence(farthest_ms, syncs.farthest_ms),
             step_down_ms: silence(quorum_ms, syncs.quorum_ms),
             // The jitter grows with the round trip, so that a proposer that draws a longer delay
-            // can notice in time that another proposer has begun Phase 1. The sync time is
-            // subtracted from the round trip: syncs inflate the measurement, but they stop when the
-            // leader fails.
+            // can notice in time that another proposer has begun Phase 1. The measured round trip
+            // includes waiting for the acceptors' syncs. That time is subtracted, because the
+            // acceptors have no writes to sync once the leader has failed.
             election_jitter_ms: 2 * pace(5) + 2 * quorum_ms.saturating_sub(syncs.quorum_ms),
             probe_ms: pace(5),
             resend_ms: 2 * pace(5) + quorum_ms + 2 * syncs.quorum_ms,
@@ -194,8 +196,9 @@ impl Timeouts {
         }
     }
 
-    /// How many times more work must be in flight at this round trip than on one host. Windows of
-    /// pipelined requests, such as a learner's quorum reads, grow by this factor.
+    /// The factor by which windows of pipelined requests, such as a learner's quorum reads, grow
+    /// with the round trip. A longer round trip needs more requests in flight for the same
+    /// throughput. The factor is 1 on one host, and 11 at a round trip of 40 ms.
     pub fn window_factor(&self) -> u64 {
         1 + self.round_trip_ms / 4
     }
@@ -205,10 +208,11 @@ impl Timeouts {
 /// reconstruct the measurements that they need from the existing fields.
 #[doc(hidden)]
 impl Timeouts {
-    /// The time after which a learner repeats an unanswered quorum read, and also asks another
-    /// learner to perform it, in case of a partition. This is `resend_ms` without the time for slow
-    /// syncs. The other learner's read has to wait for slow disks too, so it should begin before a
-    /// whole sync has passed.
+    /// The time after which a learner repeats an unanswered quorum read, and also asks other
+    /// learners to perform it, in case of a partition. With fast disks, this is `resend_ms`.
+    ///
+    /// With slow disks, the time for syncs is left out, and the result is at most 500 ms. The other
+    /// learners' reads must wait for the slow disks too, so they should begin early.
     #[inline]
     pub fn read_retry_ms(&self) -> u64 {
         let delay_ms = self.disk_delay_ms();
@@ -228,9 +232,10 @@ impl Timeouts {
         self.catch_up_ms.saturating_sub(self.heartbeat_ms)
     }
 
-    /// The timeout for one step of a process other than the leader, such as a successor in a
-    /// handover, a new member or a learner. It can be shorter than the election timeout, because
-    /// giving up on such a process causes no election.
+    /// The basic timeout for waiting on a process other than the leader, such as the target of a
+    /// handover, a new member or a learner. It is the election timeout, but at most one second plus
+    /// the time for round trips and slow syncs. It can be shorter than the election timeout,
+    /// because giving up on such a process causes no election.
     pub fn patience_ms(&self) -> u64 {
         let farthest_ms = self.farthest_round_trip_ms();
         self.election_timeout_ms.min(MAX_PACE_MS + 2 * farthest_ms + self.disk_delay_ms())
@@ -256,8 +261,8 @@ impl Timeouts {
         2 * self.probe_ms
     }
 
-    /// A sync counts as slow if it takes at least this long. Such a sync would affect the shortest
-    /// timeouts of leaders or clients.
+    /// A sync counts as slow if it takes at least this long. An acceptor reports slow syncs,
+    /// because they could otherwise make the shortest timeouts of leaders or clients expire.
     pub fn slow_sync_ms(&self) -> u64 {
         self.subscribe_ms.min(100)
     }

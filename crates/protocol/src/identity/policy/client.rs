@@ -2,9 +2,11 @@
 //! replaced it. A client has no data, so it can outlive its cluster.
 //!
 //! A client's *seeds* are the addresses that it was configured with: the members in its cluster
-//! file, or its endpoints. A cluster *has* an address if it answers there, or if its roster lists
-//! the address and no other cluster answers there. The manual gives examples of these rules in
-//! `guarantees.md`, under "Which cluster answers".
+//! file, or its endpoints. A seed may be a *tunnel*: an address that isn't in the roster, but
+//! forwards connections to a member.
+//!
+//! A cluster *has* an address if it answers there, or if its roster lists the address and no other
+//! cluster answers there. The manual gives examples of these rules in `cluster-identity.md`.
 
 use std::collections::BTreeSet;
 
@@ -60,7 +62,8 @@ pub struct ClientKnowledge {
     /// tunnels. From the client's network, the roster's addresses may then lead to unrelated hosts.
     is_tunneled: bool,
     /// The socket addresses to which the seeds have resolved. They are kept only for seeds that
-    /// don't appear literally in the roster.
+    /// don't appear literally in the roster, so that such a seed stays linked to its member's
+    /// address.
     ///
     /// For example, the seed `db1:7000` once resolved to `10.0.0.1:7000`, which the roster lists.
     /// If the name `db1` is later given to a new host, that host counts as answering at
@@ -180,7 +183,8 @@ impl ClientKnowledge {
 
         // Find the addresses that this client dials, which are normally those in the roster. It
         // dials the seeds instead if the roster is unknown, or if its cluster file lists tunnels. A
-        // client with endpoints needs them only to learn the roster, even if they are tunnels.
+        // client with endpoints uses its seeds only to learn the roster. It then dials the roster's
+        // addresses, even if the seeds are tunnels.
         let members = if self.is_tunneled && self.file_name.is_some() || !own.rosters.now.is_known() {
             self.seeds.clone()
         } else {
@@ -241,10 +245,12 @@ impl ClientKnowledge {
         let mut silent = self.seeds.client_facing_addresses();
         silent.retain(|seed| seen.is_silent(seed));
 
-        // Check whether the intended cluster may be at the seeds that haven't answered. A cluster
-        // file lists only members of that cluster, so one silent seed is enough. Endpoints may be
-        // tunnels, or include a stray entry. So they need more evidence: the best cluster's roster
-        // lists a seed, and the silent seeds outnumber those at which that cluster answers.
+        // Check whether the intended cluster may be at the seeds that haven't answered.
+        // - A cluster file lists only members of the intended cluster, so one silent seed is
+        //   enough.
+        // - Endpoints may be tunnels, or include an address by mistake. So two conditions must
+        //   hold: the roster of `best` lists a seed, and more seeds are silent than answer for
+        //   `best`.
         let may_hide_another = match self.file_name {
             Some(_) => !silent.is_empty(),
             None => {
@@ -264,8 +270,9 @@ impl ClientKnowledge {
     /// Their roster still lists A, but that must not attract the clients of A. So `other` is
     /// suspect unless it really answers at a majority of the addresses in `members`.
     ///
-    /// A cluster doesn't record all of its ancestors, so this check applies to every cluster whose
-    /// relation to `own` is unknown.
+    /// A cluster doesn't record all of its ancestors, so the client can't always tell whether `own`
+    /// was restored from `other`. The check therefore applies to every cluster, unless that cluster
+    /// was loaded from `own`, or a recovery has replaced it.
     fn may_be_abandoned(
         &self,
         own: &Profile,
@@ -305,11 +312,12 @@ impl ClientKnowledge {
         let answers_at_majority = members.are_mostly(|address| seen.is_at(other, address));
         if self.is_predecessor(own, other) {
             // A recovery has replaced `other`, so it isn't enough that some of its members have
-            // returned. The client goes back only if the recovery was a rehearsal, and an operator
-            // has restarted `other` where `own` was running. There are two signs of that:
+            // returned. The client goes back only if the recovery was just a test, and an operator
+            // has restarted `other` where `own` was running. `other` must have the client's
+            // original name, and one of these must hold:
             // - `other` answers at a majority of the addresses of `own`.
-            // - The rehearsal had a different name. `other` has most of the seeds, and answers at
-            //   some address of `own`.
+            // - `own` has a different name. `other` has most of the seeds, and answers at some
+            //   address of `own`.
             let was_renamed = !own.may_be_called(self.original_name())
                 && self.has_most_seeds(other, seen)
                 && seen.count_at(other, &members.addresses()) > 0;

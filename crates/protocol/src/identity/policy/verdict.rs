@@ -21,9 +21,10 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The clusters that this verdict passes over, and whose origin is unknown. The client should
-    /// fetch their lineage, because it might accept a cluster that turns out to be restored or
-    /// recovered.
+    /// The clusters whose lineage the client should fetch, because the verdict might change if one
+    /// of them turns out to be restored or recovered. These are the clusters that a
+    /// `SilentAddresses` or `TakenAddresses` verdict rejects, if their roster is known but names no
+    /// source.
     pub fn lacking_sources(&self) -> Vec<Profile> {
         let (Verdict::Wait(reason) | Verdict::Refuse(reason)) = self else { return Vec::new() };
         let passed_over = match reason {
@@ -93,7 +94,8 @@ pub enum Reason {
     /// A process that answered belongs to a different cluster.
     #[error("{}", .1.instead_of(.0))]
     ForeignCluster(Box<Profile>, Box<Profile>),
-    /// A proposer or learner still belongs to this cluster, whose acceptors are gone.
+    /// A proposer or learner belongs to this cluster, but the acceptors' answers show that another
+    /// cluster is in use. The process is left over from before a restore.
     #[error("it belongs to cluster {0}, not to the acceptors'")]
     LeftOver(ClusterId),
     /// A server's data directories belong to different clusters.
