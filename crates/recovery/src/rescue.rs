@@ -39,14 +39,14 @@ pub struct Rescue {
     /// The checksum of `backup`.
     pub(crate) checksum: u64,
     /// The backup file that the operator has named, if the recovery has added nothing to it. That
-    /// file is then loaded instead of `backup`. `synod restore` would load the same file, so either
-    /// command can resume a load that the other has begun.
+    /// file is then loaded instead of `backup`. `synod restore` would load the same file, so a
+    /// recovery can resume an interrupted `synod restore`, and vice versa.
     pub(crate) original: Option<File>,
     /// The number of revisions that the new cluster skips, so that it doesn't reuse the revisions
     /// of lost writes.
     pub(crate) skip: u64,
-    /// A running cluster that an earlier run of the same recovery has created. Present only if that
-    /// cluster has accepted writes since, which makes this result outdated.
+    /// A running cluster into which an earlier recovery has loaded this same state, and which has
+    /// accepted writes since. If there is such a cluster, this result is outdated.
     pub(crate) successor: Option<ForeignSurvivor>,
 }
 
@@ -150,12 +150,14 @@ impl Rescue {
         })
     }
 
-    /// Returns the old cluster's id if that cluster is still running with a quorum and its keys.
+    /// Returns the old cluster's id if that cluster is still running, with a quorum of acceptors
+    /// and a usable learner.
     ///
     /// This contacts the addresses in the surviving acceptors' rosters. If no roster has survived,
-    /// it contacts the addresses in `file`, where the operator may have started empty processes to
-    /// practise a recovery. In that case, the old cluster also counts as running if it is trying to
-    /// connect to one of those empty acceptors.
+    /// it contacts the addresses in `file`. The operator may have started empty processes there to
+    /// practise a recovery, while the rest of the old cluster runs elsewhere. So in that case, the
+    /// old cluster also counts as running if one of the empty acceptors reports that the old
+    /// cluster keeps connecting to it.
     #[doc(hidden)]
     pub async fn still_serving(&self, file: &Cluster) -> Option<ClusterId> {
         let groups = running::survey(&ScopedCluster::any(file).with_rosters(&self.rosters, None)).await.0;

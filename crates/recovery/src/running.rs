@@ -26,7 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A running process that has reported its status.
 pub(crate) struct Process {
     pub(crate) node: NodeId,
-    /// The cluster file that contains the process's address.
+    /// The cluster file through which the process was found: the operator's file, or a copy that
+    /// was updated to the current members.
     file: ScopedCluster,
     status: Status,
     freshness: Option<Freshness>,
@@ -232,9 +233,11 @@ fn note_silent(survivors: &mut Survivors, silent: Silent) {
 /// Chooses which of the running clusters to recover, if any. The first rule that applies decides:
 ///
 /// - If data directories or archives have survived, only their cluster can be chosen.
-/// - If one of the backups was taken from a running cluster, that cluster is chosen.
-/// - Otherwise, a cluster for which `is_lost` holds is chosen. The backups may come from an earlier
-///   cluster, from which the lost one was restored.
+/// - If one of the backups belongs to a cluster in `groups`, that cluster is chosen.
+/// - Otherwise, a cluster that passes the test `is_lost` below is chosen. The backups may come from
+///   an earlier cluster, from which the lost one was restored.
+///
+/// The last two rules ignore a cluster if `--without` excludes all its processes that have data.
 fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> {
     let is_named = |group: &&Group| group.with_data().any(|process| !survivors.leaves_out_node(process.node));
     let is_of =
@@ -257,7 +260,8 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
         let has_loaded = |state: &Candidate| generation.descends_from(&state.generation);
         if group.is_unwritten() {
             // A cluster without keys may still be worth recovering, because it may have users and
-            // leases. Choose it only if it is unhealthy, and there is nothing else to recover.
+            // leases. Choose it only if it is unhealthy, and there is nothing else to recover. It
+            // must also have applied a slot, and must not be the target of a restore.
             let is_new = |it: &Process| {
                 it.freshness.is_some_and(|it| it.stage == Some(Stage::New) && it.applied > Slot::ZERO)
             };
@@ -268,14 +272,15 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
         } else if is_replaced(group) {
             false
         } else if group.is_healthy() {
-            // A healthy cluster may be the result of an earlier run of this recovery, and is then
-            // not chosen. If there is no sign of that, the operator is trying to recover a working
-            // cluster. Choose it, so that `read_group` reports that it needs no recovery.
+            // A healthy cluster may be the result of an earlier run of this recovery, and must then
+            // not be chosen. That is assumed if a backup names another cluster, or if this cluster
+            // descends from a surviving state. Otherwise, the operator is trying to recover a
+            // working cluster. Choose it, so that `read_group` reports that it needs no recovery.
             backups.is_empty() && !survivors.states.iter().any(has_loaded)
         } else {
-            // If an earlier recovery has saved one of the backups, that backup determines which
-            // cluster is to be recovered. This running cluster takes its place only if it descends
-            // from each such backup.
+            // An unhealthy cluster is normally the lost one. But if earlier recoveries have saved
+            // some of the backups, this cluster is chosen only if it descends from each of those
+            // backups. Otherwise, the backups determine which cluster is recovered.
             backups.iter().all(|backup| backup.earlier.is_none() || has_loaded(backup))
         }
     };
@@ -344,7 +349,8 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
 }
 
 /// A copy of the cluster file that lists `learner` as the only learner, so that a backup is taken
-/// from that learner. For an observer, the file is returned unchanged.
+/// from that learner. If `learner` is an observer, the file is returned unchanged, and the backup
+/// may come from any learner.
 fn with_only_learner(learner: LearnerId, address: &str, file: &Cluster) -> Cluster {
     if file.observers.contains_key(&learner) {
         return file.clone();

@@ -43,9 +43,9 @@ pub(crate) enum Source {
     /// A snapshot in etcd's format, with its uncompressed size in bytes. It lacks the client
     /// sessions.
     Snapshot(File, u64),
-    /// An archive, up to the last slot for which it has the complete state. The fields are the
-    /// newest base backup, the changes after that backup, and the rest of the state at that slot,
-    /// such as the client sessions.
+    /// An archive, up to the last slot for which it also has the state other than keys, such as the
+    /// client sessions. The fields are the newest base backup, the changes after that backup, and
+    /// that other state.
     ExactArchive(File, Box<Replay>, KeylessState),
     /// The end of an archive: the newest base backup, and all changes after that backup.
     Archive(File, Box<Replay>),
@@ -171,8 +171,8 @@ pub(crate) struct Survivors {
     pub(crate) stopped: BTreeSet<NodeId>,
     /// The sites and priorities that operators have set on the old cluster.
     pub(crate) placement: PlacementEdits,
-    /// One entry for each report file of an earlier recovery: the id of the cluster that had been
-    /// lost, and the clusters from which that cluster descends.
+    /// One entry for each report file of an earlier recovery: the id of the cluster that it
+    /// recovered, and the clusters from which that cluster descends.
     pub(crate) predecessors: Vec<(ClusterId, Predecessors)>,
     /// The survivors of other clusters.
     pub(crate) foreign_survivors: Vec<ForeignSurvivor>,
@@ -277,10 +277,10 @@ impl Survivors {
     /// The slot above which the acceptors' votes must be read. This is the lowest slot that any
     /// candidate needs.
     ///
-    /// A learner's state that has a timestamp needs only the votes from its own slot on. The vote
-    /// for that slot is enough to check the state, by comparing the timestamps. Any other state
-    /// needs all votes, which are used to check it, and to infer the client sessions that an
-    /// archive lacks.
+    /// If a state comes from a learner and has a timestamp, it needs only the votes from its own
+    /// slot on. The vote for that slot is enough to check the state, by comparing the timestamps.
+    /// Any other state needs all votes. The recovery checks the state against them, and infers from
+    /// them the client sessions that an archive lacks.
     pub(crate) fn votes_needed_after(&self) -> Slot {
         let needed = |state: &Candidate| {
             if state.hash.is_some() && state.is_dated { state.slot.previous() } else { Slot::ZERO }
@@ -299,7 +299,8 @@ impl Survivors {
     /// error, and is moved from `states` to `foreign_survivors`.
     ///
     /// If only backups have survived, one backup's cluster may have been restored from another's.
-    /// The ancestor is then ignored. All remaining backups must belong to the same cluster.
+    /// The descendant is then the cluster to recover, and the ancestor counts as a different
+    /// cluster. The backups without a descendant must all belong to the same cluster.
     pub(crate) fn check_cluster(&mut self) -> Result<Option<PartialClusterId>, RecoveryError> {
         let named =
             self.cluster.as_ref().map(|(cluster, name)| (name.clone(), PartialClusterId::from(*cluster)));
@@ -341,8 +342,9 @@ impl Survivors {
 
     /// Checks that the survivors belong to one history:
     ///
-    /// - No two acceptors may have different chosen values for a slot. That can happen if disks
-    ///   were rolled back and then voted again, which safety rule S12 forbids.
+    /// - No two acceptors may have different chosen values for a slot. That can happen if acceptors
+    ///   voted again after their disks were rolled back (safety rule S12: a disk that has lost
+    ///   votes isn't counted).
     /// - Learners at the same slot must have the same state (safety rule S7).
     pub(crate) fn check_history(&self) -> Result<(), RecoveryError> {
         if let Some((pair, slot)) = find_dispute(&self.acceptors) {

@@ -33,7 +33,8 @@ pub struct AcceptorVotes {
     pub(crate) acceptor: AcceptorId,
     pub(crate) disk: DiskPosition,
     /// The highest disk position that this acceptor has seen for each other acceptor's disk. A disk
-    /// that is now at a lower position was rolled back.
+    /// that is now at a lower position was rolled back. The acceptor's own disk is listed only if
+    /// the acceptor knows that this disk was rolled back.
     pub(crate) positions: DiskPositions,
     pub(crate) rosters: Rosters,
     /// The held prefix. Every slot up to here is chosen, even if its vote has been discarded.
@@ -92,8 +93,8 @@ pub struct Choice {
     /// The values up to this slot are known to have been chosen. Later values may never have been
     /// chosen.
     pub certain: Slot,
-    /// For each slot after the first gap, the value that the votes favour. These values are
-    /// reported, but not applied.
+    /// For each slot after the first gap, the value of its best vote: a held vote, or else the vote
+    /// with the highest ballot. These values are reported, but not applied.
     pub stranded: Vec<(Slot, Value)>,
     /// Every slot up to here is known to be chosen, even if its value is lost.
     pub chosen: Slot,
@@ -158,8 +159,8 @@ pub(crate) fn find_dispute(acceptors: &[AcceptorVotes]) -> Option<([usize; 2], S
 /// Chooses the values of the slots after `base`, from the votes of acceptors of one cluster.
 pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
     // 1. If a slot has several votes, a held vote is the chosen value. Otherwise, the vote with the
-    //    highest ballot wins, as in Phase 1. Each ballot had a single leader, so it doesn't matter
-    //    to which roster the voter belonged.
+    //    highest ballot wins, as in Phase 1. Each ballot had a single leader, which proposed one
+    //    value per slot. So the ballot determines the value, whichever roster the voter was in.
     let mut best: BTreeMap<Slot, &Vote> = BTreeMap::new();
     // A slot is disputed if it has held votes for two different values. This happens if a quorum
     // was rolled back, and then chose another value.

@@ -187,8 +187,8 @@ impl Flags {
         let (mut overrides, unknown) =
             synod_daemon::tuning_overrides(&self.set, &known, std::env::vars_os()).map_err(Failure::from)?;
         if let Some(value) = self.heal_after.clone().filter(|value| !value.is_empty()) {
-            // Insert this override first, so that `--set` takes precedence. The value may come from
-            // an environment variable, which must not beat a flag.
+            // Later overrides win, so insert this one at the front to let `--set` win. The value
+            // may come from an environment variable, which must not take precedence over a flag.
             let source_name = "--heal-after or SYNOD_HEAL_AFTER".into();
             overrides.insert(0, Override { source_name, key: FileSettings::HEAL_KEY.into(), value });
         }

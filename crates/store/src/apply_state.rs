@@ -9,7 +9,8 @@ use synod_protocol::{ClusterVersion, Lineage, Revision, Slot, Stage};
 /// the writes that follow a restore.
 pub(crate) const MAX_RESTORED_REVISION: Revision = Revision(u64::MAX / 2);
 
-/// The maximum of `ApplyState::time_us`, which is some 70,000 years after 1970.
+/// The maximum of `ApplyState::time_us`, which is some 70,000 years after 1970. The snapshot format
+/// can't encode later times.
 pub(crate) const MAX_TIME_US: u64 = (1 << 61) - 1;
 
 /// The scalar part of the replicated state.

@@ -11,7 +11,8 @@
 //!
 //! - If a session sends a request, the session is assumed to be open.
 //! - If a learner proposes to expire a lease, the lease is assumed not to have been renewed.
-//! - If a request also appears in a surviving slot before the archive's end, it is a retry.
+//! - If the acceptors' votes show the same request in a slot up to the archive's end, the later
+//!   request is taken to be a retry.
 //!
 //! These assumptions may be wrong, so the recovery never reports that such a state is certainly
 //! correct.
@@ -93,7 +94,7 @@ impl<S: Storage> ArchiveLoader<S> {
     ///
     /// The leases' owners are unknown too. So if the cluster has users, every lease is assigned to
     /// the operators (the clients with all permissions). Users can still attach keys to such a
-    /// lease, but only an operator may revoke it while it has no keys.
+    /// lease. But while the lease has no keys, only an operator may renew or revoke it.
     pub fn finish(
         mut self,
         limits: Limits,
@@ -174,8 +175,8 @@ impl AssumedSessions {
                         );
                     }
 
-                    // The rest imitates how the request changed sessions and leases. That is needed
-                    // only for archived slots, because the caller applies the later ones.
+                    // The code below repeats the request's effect on sessions and leases. Only
+                    // archived slots need that, because the caller applies the later slots in full.
                     let Some(mut session) = sessions.get_mut(call.session).filter(|_| is_archived) else {
                         continue;
                     };

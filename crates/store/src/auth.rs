@@ -7,7 +7,8 @@
 //! user may not read.
 //!
 //! To revoke a lease, attach a key to it or list its keys, a user needs access to all keys of the
-//! lease. The exception is a put that keeps its key's current lease, as with etcd's `ignore_lease`.
+//! lease. From cluster version 5 on, this isn't required for a put that keeps its key's current
+//! lease, as with etcd's `ignore_lease`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +38,7 @@ pub enum Permission<'a> {
     Attached(LeaseId, Access),
     /// Write access to at least one key.
     AnyWrite,
-    /// Being a user. Every known user has this permission.
+    /// Every known user has this permission, even a user without roles.
     User,
     /// Only the role `root` has this permission.
     Root,
@@ -118,7 +119,8 @@ pub fn permission_for_query<'a>(want: QueryKind, keys: &'a KeyRange) -> Option<P
         QueryKind::Attached(lease) => Some(Permission::Attached(lease, Access::Read)),
         // Any user may ask, because the reply shows only that user and that user's roles.
         QueryKind::Rights => Some(Permission::User),
-        // Any client may list the leases, but users don't see how many keys each lease has.
+        // Any client may list the leases. The reply reveals nothing about keys to a user, because
+        // the learner omits the number of keys of each lease.
         QueryKind::Leases => None,
         // A transaction's results go only to the user who owns its session, so no further
         // permission is needed.
@@ -139,8 +141,8 @@ pub struct Authorizer {
     /// The storage quota, if one is set.
     quota: Option<Quota>,
     /// The bcrypt hashes of the users' passwords. Synod authenticates with another kind of hash,
-    /// and keeps these only to export snapshots in etcd's format. The map's key is the id of
-    /// Synod's hash of the same password.
+    /// and keeps these only to export snapshots in etcd's format. To look one up, pass the
+    /// password's hash from `rights` to `EtcdPassword::id_of`, which gives the map's key.
     etcd_passwords: BTreeMap<u64, Secret>,
 }
 

@@ -5,8 +5,8 @@
 pub(crate) const ALLOCATION_BYTES: u64 = 16;
 
 /// The memory that one entry uses in a copy-on-write B-tree, in bytes. Loading a snapshot inserts
-/// in ascending order, which leaves the leaves half full. So an entry takes twice its size, plus a
-/// little for the inner nodes.
+/// in ascending order, so the leaf nodes stay half full. An entry therefore takes twice its size,
+/// plus a little for the inner nodes.
 pub(crate) const fn entry_bytes<Entry>() -> u64 {
     size_of::<Entry>() as u64 * 9 / 4
 }

@@ -59,17 +59,18 @@ const MIN_PAGES: usize = 7;
 const PAGE_BYTES: Cap<u64> = Cap::size(64 << 10, 100..=2_000);
 /// With a history store, at most about this many bytes of recent pages also stay in memory.
 const RECENT_BYTES: Cap<u64> = Cap::size(2 << 20, 1..=10_000);
-/// One large revision may exceed the memory budget. Its pages stay in memory anyway while it is
-/// being written, because readers are waiting for it. This is the hard limit on the bytes of all
-/// pages in that case.
+/// The pages of one large revision may exceed the memory budget. They stay in memory anyway while
+/// that revision is being written, because readers are waiting for it. But the pages are evicted if
+/// all pages in memory together exceed this many bytes.
 const REVISION_BYTES: Cap<u64> = Cap::size(64 << 20, 1..=20_000);
 /// The maximum number of a key's versions that `unchanged_until` follows backwards. If a key has
 /// changed more often, a forward scan soon finds one of its changes.
 const MAX_BACK_STEPS: Cap<usize> = Cap::size(8, 1..=3);
 
 /// A page for an archive omits the keys' previous values, but building the page still reads them.
-/// So the page ends early once the omitted bytes exceed this many times its size limit. Reading
-/// more would delay the learner's other clients.
+/// Reading too many would delay the learner's other clients. So the page ends early once the
+/// omitted bytes exceed the page's size limit times this factor. For example, a page with a limit
+/// of 1 MiB ends after 16 MiB of omitted values.
 const MAX_OMITTED_RATIO: u64 = 16;
 
 /// Where a read of the history begins.
@@ -554,9 +555,10 @@ impl History {
         Ok(upto)
     }
 
-    /// Returns a revision up to which `key` is still as it was at the revision `after`, so that a
-    /// reader can start there instead. The result may be `after` itself. `modified` is the revision
-    /// of the key's current record, if the key exists.
+    /// Returns a revision up to which `key` has not changed since the revision `after`. A search
+    /// for the key's changes can start at that revision instead of at `after`. If nothing better is
+    /// known, the result is `after` itself. `modified` is the revision of the key's current record,
+    /// if the key exists.
     ///
     /// This follows the key's versions backwards, which avoids scanning the changes of other keys.
     pub fn unchanged_until(&self, key: &[u8], mut modified: Option<Revision>, after: Revision) -> Revision {
@@ -590,7 +592,7 @@ impl History {
 
     /// Builds a page of up to `max_bytes` for an archive. The page starts at `spot`, which must not
     /// be beyond the end of the history, and omits the previous values of keys. An entry that is
-    /// larger than `max_bytes` gets a page of its own.
+    /// larger than `max_bytes` gets a page of its own. Fails while any deletes are pending.
     pub fn archive_page(&self, spot: EntryOffset, max_bytes: u64) -> Result<Page, HistoryReadError> {
         if self.holes.are_open() {
             return Err(HistoryReadError::Failed);

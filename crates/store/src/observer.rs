@@ -51,8 +51,9 @@ pub trait ApplyObserver {
     }
 
     /// Reports that a range tombstone was added at `revision`. The keys under it are deleted, but
-    /// haven't been reported or counted yet. So the count at index `step` of the next
-    /// [`TxnResults`] is too low, until the tombstone is collected.
+    /// haven't been reported or counted yet. `step` is the index of the delete in the
+    /// [`TxnResults`] that follow. That step's number of deleted keys lacks the keys under the
+    /// tombstone, so the observer must add them after the collection.
     fn sweeps(&mut self, _revision: Revision, _step: Option<usize>) {}
 
     /// Reports that the oldest uncounted range tombstone covers `count` keys. This is called only
@@ -70,8 +71,9 @@ pub trait ApplyObserver {
         self.past().into_iter().for_each(|history| history.compact(revision));
     }
 
-    /// Whether a client waits for the read results of this session's transactions. Read results are
-    /// normally computed only if a client waits.
+    /// Whether a client waits for the read results of this session's transactions. If no client
+    /// waits, the results aren't computed. The exception is a transaction with a range delete,
+    /// whose results are computed if they are small and the observer keeps a history.
     fn awaits(&self, _session: SessionId) -> bool {
         false
     }
@@ -103,8 +105,8 @@ pub trait ApplyObserver {
         false
     }
 
-    /// Delivers the receipt of a lease grant, renewal or revocation, a compaction, or a change of
-    /// users or roles.
+    /// Delivers the receipt of a lease grant, renewal or revocation, a compaction, a change of
+    /// users or roles, or an administrative command.
     #[doc(hidden)]
     fn receipt(&mut self, _receipt: Receipt) {}
 

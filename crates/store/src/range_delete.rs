@@ -66,9 +66,9 @@ struct Collection<S: Storage> {
     /// The number of keys that phase 1 has counted so far.
     count: u64,
     /// A copy of the storage quota at the time of the delete. Phase 1 subtracts the deleted keys
-    /// from the quota's usage. A new quota counts the existing keys gradually, so this copy shows
-    /// which of the deleted keys it had counted. `None` if nothing is left to subtract: there was
-    /// no quota, the quota was removed, or phase 1 is over.
+    /// from the quota's usage, but only those that the usage includes. A newly set quota adds up
+    /// the existing keys gradually, and this copy shows how far that scan had got. `None` if
+    /// nothing is left to subtract: there was no quota, the quota was removed, or phase 1 is over.
     quota: Option<Quota>,
 }
 

@@ -5,10 +5,10 @@
 //! Checkpoint files, backups and transfers to other learners all consist of its chunks. The chunks
 //! hold a sequence of *items*, such as one session or one key, for these parts of the state:
 //!
-//! - the applied slot, state hash, revision, cluster version and restore state;
-//! - the users and roles;
+//! - the scalar fields, such as the applied slot, state hash, revision and cluster version;
+//! - the users and roles, and the storage quota;
 //! - the sessions, with their cached replies;
-//! - the leases;
+//! - the leases, with their owners and attached keys;
 //! - the keys.
 //!
 //! A [`SnapshotDelta`] holds the differences from an older snapshot, in the same format, for
@@ -47,8 +47,9 @@ pub use loader::{SnapshotError, SnapshotLoader};
 pub use reader::{SnapshotReader, SnapshotSummary};
 pub use streaming::{KeyCount, SnapshotHead, SnapshotSplitter, SplitPart};
 
-/// Limits how many bytes of deleted and overwritten records the disk engine skips while it fills
-/// one chunk. At this limit the chunk ends, even if it has no items.
+/// While the disk engine reads the keys for a chunk, it must step over deleted and overwritten
+/// records. It may read this many bytes beyond the chunk's size limit. The chunk then ends, even if
+/// it has no items.
 const MAX_SKIPPED_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=500);
 
 /// A position in a snapshot, between two items. Cursors of one snapshot are ordered by position.

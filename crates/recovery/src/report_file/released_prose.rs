@@ -31,8 +31,9 @@ fn parse_conclusion(report: &str) -> Option<Conclusion> {
         report.lines().skip_while(|line| !line.starts_with("certain ") && !line.starts_with("earlier "));
     let mut text = Vec::from_iter(lines.filter(|line| !line.starts_with(' '))).join("\n");
 
-    // Correct a false statement of release 0.1.1. It reports that nothing is missing even after it
-    // has replayed votes on an archive, where the replay may have refused acknowledged writes.
+    // Correct a false statement of release 0.1.1, which reports that nothing is missing even after
+    // it has replayed votes on an archive. That archive had no client sessions, so the replay may
+    // have refused writes that the old cluster had acknowledged.
     if text.contains("an archive has no sessions") {
         text = text.replace(NOTHING_MISSING, "perhaps writes that the replay on the archive has refused");
     }

@@ -1,4 +1,5 @@
-//! The audit log: one `tracing` event for each write that takes effect.
+//! The audit log: one `tracing` event for each write that takes effect, such as a put, a delete or
+//! a lease grant. Some commands aren't logged, such as lease renewals.
 //!
 //! A retried request is logged only once, because logging comes after deduplication (S9: a command
 //! takes effect at most once). A line is built only from the replicated state. So every learner
@@ -24,7 +25,8 @@ struct Line {
 
 impl<S: Storage> ApplyContext<'_, S> {
     /// Logs a successful request. This doesn't cover puts, range deletes, lease revocations and
-    /// lease expiries. Several commands can cause those, so the code that executes them logs them.
+    /// lease expiries. Those are logged where they are executed, because they can be part of
+    /// different kinds of commands.
     #[cold]
     pub(crate) fn audit_call(&self, operation: Operation<&[u8]>, outcome: Outcome) {
         let operation = match (operation, outcome) {

@@ -1,9 +1,9 @@
 //! The `Compact` command, which makes all revisions before a given one unreadable (D9: a request
 //! for a discarded revision is refused).
 //!
-//! Each learner compacts its own history. But a learner's history may begin after the compaction,
-//! and then has no record of it. So from cluster version 4 on, the revision of the latest
-//! compaction is also part of the replicated state.
+//! Each learner compacts its own history. But a learner may never apply the command, for example
+//! because it has caught up from a later snapshot. So from cluster version 4 on, the revision of
+//! the latest compaction is also part of the replicated state.
 //!
 //! Compacting an already compacted revision succeeds, but sets `was_compacted` in the *receipt*. A
 //! receipt holds the extra details that a gateway needs for its etcd response.

@@ -27,9 +27,10 @@ const EMPTY_RANGE_MIN_KEYS: Cap<u64> = Cap::size(100, 1..=4);
 const COLLECT_STEP_BYTES: Cap<u64> = Cap::size(64 << 10, 1..=1_000);
 
 impl<S: Storage> ApplyContext<'_, S> {
-    /// Deletes the keys of a range, and returns their number. If a tombstone is left for later
-    /// collection, its keys aren't included. They are added later to the transaction's result at
-    /// index `step`.
+    /// Deletes the keys of a range, and returns their number. That number doesn't include the keys
+    /// under a tombstone that is collected later. `step` is the index of this delete in the
+    /// transaction's results. The learner adds the missing number to that result after the
+    /// collection.
     pub(super) fn remove_range(
         &mut self,
         keys: KeyRange<&[u8]>,

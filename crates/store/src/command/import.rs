@@ -52,9 +52,10 @@ impl<S: Storage> ApplyContext<'_, S> {
 
     /// Renews up to 64 leases, and tells the importer which of them another client has renewed.
     ///
-    /// Every lease records a slot for its last renewal. `leases` pairs each lease with the slot
-    /// that the importer's previous renewal recorded. Bit `i` of the outcome is set if lease `i`
-    /// records a different slot by now, or has ended.
+    /// Every lease stores the slot of its last renewal. The importer passes each lease with the
+    /// slot that the importer's own previous renewal has stored. If lease `i` now stores a
+    /// different slot, another client has renewed it. Bit `i` of the outcome is set in that case,
+    /// and also if the lease has ended.
     pub(super) fn prolong(&mut self, leases: &[(LeaseId, Slot)]) -> Result<Outcome, Refusal> {
         self.check_no_restore()?;
         if leases.len() > u64::BITS as usize {
@@ -80,8 +81,9 @@ impl<S: Storage> ApplyContext<'_, S> {
             return Err(Refusal::BadRevision);
         }
         if revision > self.apply_state.revision {
-            // Collecting a range tombstone fills a place that is reserved in the history. The
-            // history is about to be reset, so finish the collection first.
+            // Collecting a range tombstone writes the deletes of its keys into a place that the
+            // history has reserved for them. The history is about to be reset, which discards that
+            // place. So finish the collection first.
             while !self.storage.is_collected() {
                 self.collect_step().into_iter().for_each(|keys| self.observer.counted(keys));
             }

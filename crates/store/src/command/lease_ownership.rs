@@ -1,5 +1,5 @@
-//! Decides who may renew or revoke a lease (A8: no user can keep alive or end another user's
-//! lease). These clients pass the check:
+//! Decides who may renew or revoke a lease, or attach a key to it (A8: no user can keep alive or
+//! end another user's lease). These clients pass the check:
 //!
 //! - the lease's *owner*, which is the user who created it;
 //! - any *operator*, which is a client with all permissions;
@@ -9,9 +9,11 @@
 //! Revoking a lease deletes its keys, so even the owner also needs permission to write them. The
 //! `auth` module checks that.
 //!
-//! Owners are recorded from cluster version 2 on, in clusters that have users. An operator may
-//! create a lease on behalf of a user. That user gains control of the lease by attaching the first
-//! key to it.
+//! Owners are recorded from cluster version 2 on, in clusters that have users.
+//!
+//! Attaching a key to an operator's lease is exempt from this check, so that an operator can create
+//! a lease for a user. Once the user has attached a key, the third case above lets the user renew
+//! and revoke the lease.
 
 use synod_protocol::LeaseId;
 use synod_protocol::command::{BatchVersion, Operation, Refusal, decode_lease_ids};
@@ -30,7 +32,8 @@ use crate::storage::Storage;
 const MAX_LEASES_PER_USER: Cap<u64> = Cap::limit(100_000, 1..=4);
 
 impl<S: Storage> ApplyContext<'_, S> {
-    /// Refuses an operation on another user's lease, and a grant beyond the user's quota of leases.
+    /// Refuses an operation on a lease that `actor` may not manage. Also refuses a grant if the
+    /// user already owns too many leases.
     pub(super) fn check_lease_ownership(
         &self,
         actor: &Actor,

@@ -25,8 +25,8 @@ use crate::storage::Storage;
 /// The size of the batch that one `Limit` command counts: the maximum number of keys, and the
 /// approximate maximum number of bytes.
 const SCAN_BATCH: (u64, u64) = (8_192, 8 << 20);
-/// The same limits for one put. Puts continue the count so that it finishes even if the operator's
-/// command was interrupted.
+/// The same limits for one put. The operator's client repeats `Limit` until all keys are counted.
+/// Puts count too, so that the count finishes even if that client is interrupted.
 const PUT_SCAN_BATCH: (u64, u64) = (16, 16 << 10);
 
 impl<S: Storage> ApplyContext<'_, S> {

@@ -1,9 +1,9 @@
 //! Measures a transaction: its cost for fair scheduling, and the size of its read results.
 //!
 //! The results must fit into one message, so each record is measured before it is copied. If the
-//! results exceed the limit, they are dropped, but the transaction is still executed. So the limit
-//! may differ between learners without affecting their state (S7: all learners have the same
-//! state).
+//! results exceed their size limit, they are dropped, but the transaction's writes still take
+//! effect. The limit therefore never affects the state, and learners may use different limits (S7:
+//! all learners have the same state).
 
 use synod_protocol::fair_scheduling::KEY_BYTES;
 use synod_protocol::metamorphic::Cap;
@@ -13,8 +13,8 @@ use synod_protocol::wire::CAP_CLIENT;
 const MESSAGE_BYTES: u64 = 128;
 const STEP_BYTES: u64 = 12;
 const RECORD_BYTES: u64 = 49;
-/// The maximum size in bytes of results that are kept although their client isn't attached to this
-/// learner yet.
+/// The size limit in bytes for the results of a transaction whose client isn't attached to this
+/// learner. See `retain_for_late_client`.
 const RETAINED_BYTES: Cap<u64> = Cap::size(256 << 10, 200..=600);
 /// The maximum size of a transaction's results, in bytes.
 const MAX_BYTES: Cap<u64> = Cap::size(CAP_CLIENT as u64, 200..=600);

@@ -13,10 +13,11 @@ use super::ApplyContext;
 use super::txn_meter::TxnMeter;
 use crate::storage::{RecordRef, Snapshot, Storage};
 
-/// The number of bytes that the disk engine may read to count a range by itself. Any remaining keys
-/// are then counted by a scan.
+/// The disk engine can count the keys of a range without passing each key to the caller. It may
+/// read this many bytes for that. Any remaining keys are then counted by a scan.
 const MAX_COUNT_BYTES: u64 = 512 << 10;
-/// The typical number of bytes that such a count reads. Each count is charged this amount.
+/// The typical number of bytes that the disk engine reads for one count. Each count adds this
+/// amount to the `TxnMeter`.
 const COUNT_BYTES: usize = 32 << 10;
 
 impl<S: Storage> ApplyContext<'_, S> {
@@ -46,7 +47,8 @@ impl<S: Storage> ApplyContext<'_, S> {
         });
         selection.retain(&mut found);
 
-        // Values are fetched only for the records that remain after the selection.
+        // The scan has copied no values, unless it needed them for sorting. Fetch the values now,
+        // only for the selected records.
         for KeyValue { key, record } in &mut found {
             if !meter.fits() {
                 break;

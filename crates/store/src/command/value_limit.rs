@@ -1,6 +1,6 @@
-//! The command that raises the maximum size of a key's value. The limit is never lowered, because a
-//! snapshot with a value above the limit couldn't be loaded (I10: a snapshot holds the complete
-//! state).
+//! The command that raises the maximum size of a key's value. The limit is never lowered, because
+//! existing values could then exceed it. A snapshot with such a value couldn't be loaded (I10: a
+//! snapshot holds the complete state).
 
 use synod_protocol::MAX_VALUE_BYTES;
 use synod_protocol::cluster::Limits;

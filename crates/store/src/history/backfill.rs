@@ -24,7 +24,8 @@ pub struct OlderEnd {
 
 impl History {
     /// Returns about `max_bytes` of consecutive pages that end at `end`, newest first. Changes up
-    /// to the revision `floor` are omitted. On success there is at least one page.
+    /// to the revision `floor` are omitted (this is unrelated to the acceptors' floor). On success
+    /// there is at least one page.
     #[doc(hidden)]
     pub fn pages_before(
         &self,

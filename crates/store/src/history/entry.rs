@@ -54,6 +54,7 @@ pub enum HistoryEntry<'a> {
     Granted(LeaseId, u64),
     /// A lease has ended. Its keys were deleted by earlier entries.
     Ended(LeaseId),
-    /// Users or roles change. Holds an encoded [`Change`](synod_protocol::rights::RightsChange).
+    /// Users or roles change. Holds an encoded
+    /// [`RightsChange`](synod_protocol::rights::RightsChange).
     Rights(&'a [u8]),
 }

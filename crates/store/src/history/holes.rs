@@ -20,8 +20,8 @@ use super::entry::{Change, HistoryEntry};
 use super::page::OpenPage;
 use super::{EntryOffset, History, HistoryPosition, Page, SeekTarget};
 
-/// The number of entry indexes that a hole reserves in its slot, because the number of deleted keys
-/// isn't known yet.
+/// The number of entry indexes that a hole reserves in its slot. The number of deleted keys isn't
+/// known when the hole opens, so this is more than any delete needs.
 const PLACEHOLDER_ENTRIES: u64 = 1 << 40;
 /// The number of pages in a [`KeySpan`].
 const SPAN_PAGES: Cap<usize> = Cap::size(8, 1..=3);
@@ -33,8 +33,8 @@ pub(super) struct Holes {
     /// The closed pages after the first hole. `deferred_bytes` is their total size.
     deferred: VecDeque<Page>,
     deferred_bytes: u64,
-    /// The spans of filled holes, in order. They aren't saved to disk, so after a restart readers
-    /// can't skip these pages, and are merely slower.
+    /// The spans of filled holes, in order. Spans aren't saved to disk. After a restart, readers
+    /// therefore can't skip the pages of earlier holes, which is slower but still correct.
     spans: VecDeque<KeySpan>,
 }
 
@@ -75,9 +75,11 @@ impl Holes {
         self.deferred.push_back(page);
     }
 
-    /// Finds the deferred page that contains `start`. Returns `None` if there is no hole, or if
-    /// `start` comes before the unstored part of the first hole. Returns `Some(None)` if `start`
-    /// comes after all deferred pages, in the page that is being written.
+    /// Finds the deferred page that contains `start`. Returns:
+    ///
+    /// - `None` if there is no hole, or if `start` comes before the page that is being filled in
+    ///   the first hole;
+    /// - `Some(None)` if `start` comes after all deferred pages, in the history's open page.
     pub(super) fn deferred_page(&self, start: SeekTarget) -> Option<Option<&Page>> {
         let is_deferred = start.is_at_or_after(self.open.front()?.filling.from);
         is_deferred.then(|| {

@@ -7,9 +7,10 @@
 //! keeps the memory bounded (rule I14).
 //!
 //! The index can always be rebuilt from the pages, so it may have *gaps*: pages without a run. Gaps
-//! arise after a restart, when older pages are copied from another learner, when a run is corrupt,
-//! and when writes arrive faster than [`Pacer`] allows. A reader fills the gaps that it encounters,
-//! a limited amount per request, and all later readers benefit.
+//! arise after a restart, when older pages are copied from another learner, and when a run can't be
+//! read. They also arise when writes arrive faster than [`Pacer`] allows, or too many runs wait to
+//! be written to disk. A reader fills the gaps that it encounters, a limited amount per request,
+//! and all later readers benefit.
 
 mod changes;
 mod entry;
@@ -44,8 +45,9 @@ const CHANGE_COST_BYTES: u64 = 256;
 /// A request may always read this many bytes to fill a gap, even if its own limit is lower. Making
 /// the client repeat the request would cost more.
 const MIN_SLICE_BYTES: Cap<u64> = Cap::size(64 << 10, 0..=3_000);
-/// A request may read up to this many bytes to fill a gap, as long as it hasn't covered one whole
-/// revision. Otherwise a watch would get no events from the request.
+/// Replaces `MIN_SLICE_BYTES` until the index has all changes of the first revision that the
+/// request needs. A watch gets only completely indexed revisions, so a request that stops earlier
+/// returns no events.
 const REVISION_SLICE_BYTES: Cap<u64> = Cap::size(4 << 20, 0..=6_000);
 /// The maximum number of changes per second that are indexed as they are written. Indexing at this
 /// rate takes about 1 % of a core.
@@ -54,7 +56,8 @@ const EAGER_CHANGES_PER_S: u64 = 20_000;
 const EAGER_BURST_CHANGES: Cap<u64> = Cap::size(100_000, 0..=30);
 /// If slots average more revisions than this, the cluster is taken to be saturated with small
 /// writes, and indexing pauses. Small writes are so cheap that indexing would add much to their
-/// cost. Unlike the rate above, this test also works on slow machines.
+/// cost. `EAGER_CHANGES_PER_S` alone isn't enough, because a slow machine may be saturated below
+/// that rate.
 const SATURATED_BATCH: u64 = 16;
 /// Checksumming this many bytes of values costs as much as indexing one change.
 const BYTES_PER_CHANGE: u64 = 4 << 10;

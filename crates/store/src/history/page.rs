@@ -34,7 +34,8 @@ const MAGIC: u64 = u64::from_le_bytes(*b"SYNODPG1");
 /// decoding can start. The marks take 2 % of the size of a full page.
 const MARKS_PER_PAGE: usize = 32;
 
-/// The first byte of an entry. For a change, it is a combination of the four flags below `SLOT`.
+/// The first byte of an entry. For a change, it is a combination of the first four constants, which
+/// are bit flags.
 mod kind {
     pub(super) const NEXT_REVISION: u8 = 1;
     pub(super) const BEFORE: u8 = 2;
@@ -56,8 +57,8 @@ pub struct HistoryPosition {
     pub spot: EntryOffset,
     /// The revision of the last change before this position.
     pub revision: Revision,
-    /// The time of the latest slot that has begun at this position, in microseconds since 1970. It
-    /// is 0 if unknown.
+    /// The time of the last slot that has begun at or before this position, in microseconds since
+    /// 1970. It is 0 if unknown.
     pub time_us: u64,
 }
 

@@ -2,11 +2,10 @@
 //! point-in-time restore from an archive gets the limit that was in effect at that point (I23:
 //! every moment in an archive can be restored).
 //!
-//! A new kind of entry can't be added, because earlier releases must be able to read the history in
-//! order to archive it. So the new limit is disguised as the end of a lease that doesn't exist,
-//! which those releases ignore. The high 32 bits of the lease id are a marker, and the low 32 bits
-//! are the limit. For example, a limit of 4 MiB is written as the end of lease
-//! `0xf100_0000_0040_0000`.
+//! A new kind of entry can't be added, because an archiver of an earlier release couldn't decode
+//! it. So the new limit is disguised as the end of a lease that doesn't exist, which earlier
+//! releases ignore. The high 32 bits of the lease id are a marker, and the low 32 bits are the
+//! limit. For example, a limit of 4 MiB is written as the end of lease `0xf100_0000_0040_0000`.
 
 use std::num::NonZeroU64;
 use std::ops::RangeInclusive;

@@ -125,8 +125,8 @@ impl Replay {
             }
         }
 
-        // The next page may have more slots with the time at which this page ends. So the replay is
-        // complete only up to the microsecond before.
+        // Several slots may have the same time, and some of them may be in the next page. So if
+        // this page ends at time `t`, the replay is known to be complete only up to `t - 1`.
         self.reached.time_us = self.reached.time_us.max(to.time_us.saturating_sub(1));
         self.reached.spot = whole.end;
         self.partial_slot.extend(pages.pop().filter(|_| to.spot.1 > 0));
@@ -142,8 +142,9 @@ impl Replay {
         let (slot, emptied_lease) = (position.spot.0, self.emptied_lease.take());
         self.is_past_target = match self.target {
             // Changes of users, roles and leases have no revision. Those that follow the target
-            // revision are beyond the target, with one exception: if a lease's end has deleted
-            // keys, it is part of the same revision as those deletes.
+            // revision are beyond the target, with one exception. When a lease ends, the history
+            // has the deletes of its keys first, and then an `Ended` entry. That entry belongs to
+            // the revision of the deletes.
             RecoveryTarget::Revision(target) => match entry {
                 HistoryEntry::Change(change) => change.revision > target,
                 HistoryEntry::Ended(lease) if emptied_lease == Some((slot, lease)) => false,

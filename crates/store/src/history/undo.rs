@@ -33,9 +33,9 @@ const SCANNED_PAGES: Cap<usize> = Cap::size(2, 0..=3);
 pub struct UndoRequest<'a> {
     /// The keys to read.
     pub keys: &'a KeyRange,
-    /// The revision at which to read. A compacted revision isn't refused here. The caller must
-    /// refuse it (rule D9), because only the caller knows which clients may still read that
-    /// revision.
+    /// The revision at which to read. A compacted revision isn't refused here, because a paginated
+    /// list that began before the compaction may continue. The caller must refuse other reads of a
+    /// compacted revision (rule D9).
     pub revision: Revision,
     /// The kind of query. For a count, changes that only overwrite a key are ignored, and the
     /// result shows only whether each key existed.
@@ -65,9 +65,9 @@ pub struct ChangedKeys {
 }
 
 impl IndexReader<'_> {
-    /// Finds the keys in a range that have changed since a revision, and returns the first of them
-    /// in key order, with their old records. Returns `None` if this call has spent its budget on
-    /// building missing parts of the index. The caller should then call again.
+    /// Finds the keys in a range that have changed since a revision. Returns the lowest of those
+    /// keys, up to the request's limits, with their old records. Returns `None` if this call has
+    /// spent its budget on building missing parts of the index. The caller should then call again.
     pub fn undo(self, request: UndoRequest<'_>) -> Result<Option<ChangedKeys>, HistoryReadError> {
         let UndoRequest { keys, revision, max_bytes, .. } = request;
         let history = self.history;
@@ -187,8 +187,8 @@ impl IndexReader<'_> {
                 records.insert(Bytes::copy_from_slice(change.key), record);
 
                 // Drop the highest keys to keep the result's memory bounded (rule I14). This scan
-                // may cover many megabytes, because pages that wait for a large range delete to be
-                // completed aren't indexed.
+                // may cover many megabytes: the pages after a large delete aren't indexed until all
+                // its deleted keys are in the history.
                 while (records.len() > MAX_PAGE_KEYS.get() || bytes > max_bytes && records.len() > 1)
                     && let Some((key, dropped)) = records.pop_last()
                 {
@@ -226,9 +226,9 @@ pub struct UndoScans {
 }
 
 impl UndoScans {
-    /// Finds the keys in a range that have changed since `revision`, and returns the first of them
-    /// in key order, with their old records. Reads about `slice_bytes`. Returns `None` if more must
-    /// be read before there is a result. The caller should then call again.
+    /// Finds the keys in a range that have changed since `revision`. Returns the lowest of those
+    /// keys with their old records, and reads about `slice_bytes` for that. Returns `None` if more
+    /// must be read before there is a result. The caller should then call again.
     pub fn undo(
         &mut self,
         history: &History,

@@ -44,16 +44,18 @@ const RESTORED_SLOT: u64 = VERSION_SLOT + 1;
 /// These two items carry parts of the [`SnapshotOrigin`].
 const CLUSTER_SLOT: u64 = VERSION_SLOT + 2;
 const RESCUED_SLOT: u64 = VERSION_SLOT + 3;
-/// Data of more than four bytes is called a *long record*, and is split into items of four bytes.
-/// Each kind of long record has a range of [`RECORD_ITEMS`] slots, and the first range starts here.
-/// A record's items use consecutive slots from the start of its range. Only its last item uses the
-/// last slot of the range, which marks the end of the record.
+/// Disguised data that doesn't fit into one item is called a *long record* (unrelated to a key's
+/// record). It is split into several items, each with four bytes in its position. Each kind of long
+/// record has a range of [`RECORD_ITEMS`] slots, and the first range starts here. For example, a
+/// record of 16 bytes uses the slots 0, 1, 2 and 255 of its range. The last item always uses the
+/// last slot, which marks the end of the record.
 const RECORD_SLOT: u64 = VERSION_SLOT + RECORD_ITEMS;
 const RECORD_ITEMS: u64 = 256;
-/// After the long records comes an item with the compacted revision. The revision's high 32 bits
-/// are added to this slot, and its low 32 bits are the position.
+/// After the long records comes an item with the compacted revision. The item's slot is this
+/// constant plus the revision's high 32 bits. Its position is the revision's low 32 bits.
 const COMPACTED_SLOT: u64 = TIME_SLOT - (1 << 32);
-/// The last item before the leases holds the state's time, which is added to this slot.
+/// The last item before the leases holds the state's time. The item's slot is this constant plus
+/// the time in microseconds.
 const TIME_SLOT: u64 = OWNER_SLOT - 1 - MAX_TIME_US;
 
 /// Kinds of items.
@@ -79,9 +81,9 @@ pub(crate) mod record {
     pub(crate) const SKIP: u64 = 1;
     pub(crate) const LINEAGE: u64 = 2;
     pub(crate) const RAISED_VALUE_BYTES: u64 = 3;
-    /// The bcrypt hashes of passwords, which etcd needs. Each is a record with its own kind,
-    /// numbered consecutively in this range. The record holds the id of Synod's hash of the same
-    /// password, followed by the text of the bcrypt hash.
+    /// The bcrypt hashes of passwords, which etcd needs. Each hash is a separate long record: the
+    /// first has the first kind in this range, the second has the next kind, and so on. A record
+    /// holds an `EtcdPassword`: its `id`, followed by the text of the bcrypt hash.
     pub(crate) const ETCD_PASSWORDS: std::ops::Range<u64> = 1 << 16..1 << 17;
 }
 
@@ -168,7 +170,8 @@ fn record_items(kind: u64, bytes: &[u8]) -> Vec<(u64, u32)> {
 /// The maximum initial capacity of the buffer for a chunk, in bytes.
 const MAX_PREALLOCATED_BYTES: u64 = 1 << 20;
 
-/// Writes one chunk. Each method returns whether the item fitted. The first item always fits.
+/// Writes one chunk. A method that writes one item returns whether the item fitted. The first item
+/// always fits.
 pub(crate) struct Encoder {
     out: Vec<u8>,
     /// Whether the next item is written even if it exceeds `max_bytes`. Set for the first item of a

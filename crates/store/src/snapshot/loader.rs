@@ -6,9 +6,10 @@
 //! snapshot. The loader also refuses:
 //!
 //! - items that are out of order;
-//! - keys and sessions that exceed the cluster's limits, or that no sequence of commands could have
-//!   produced;
-//! - numbers of keys and sessions that differ from those in the header.
+//! - keys and sessions that exceed the cluster's limits;
+//! - keys, sessions and leases that no sequence of commands could have produced;
+//! - numbers of keys and sessions that differ from those in the header;
+//! - a snapshot from a cluster with other limits, or with an unsupported cluster version.
 //!
 //! Only [`SnapshotLoader::finish`] returns a state, after the last chunk. After an error, the
 //! loader must be discarded.
@@ -359,8 +360,9 @@ impl<S: Storage> SnapshotLoader<S> {
         self.check(is_supported, "a cluster version that this release doesn't support")
     }
 
-    /// Loads an item with a field of `ApplyState` that the header lacks. Such an item is valid only
-    /// if the item with the cluster version came before it.
+    /// Loads an item with a field of `ApplyState` that the header lacks. These fields are set only
+    /// at cluster version 3 or higher, and such a version is stored in an earlier item. So the item
+    /// is invalid if no cluster version came before it.
     fn extend_header(&mut self, extend: impl FnOnce(&mut ApplyState)) -> Result<(), SnapshotError> {
         let Stage::Sessions(header, _) = &mut self.stage else {
             return self.check(false, "a time or a restore in the wrong place");

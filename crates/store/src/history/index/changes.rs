@@ -180,8 +180,9 @@ impl CatchUp<'_> {
         ))
     }
 
-    /// Scans the newest pages, which have no runs yet: the page that is being written, and the
-    /// pages that wait in memory for an earlier range delete to be completed.
+    /// Scans the newest pages, which have no runs yet. These are the page that is being written,
+    /// and the pages that wait in memory until all keys of an earlier large delete are in the
+    /// history.
     fn read_unstored(&mut self, visit: &mut Visitor<'_>) -> Result<(), HistoryReadError> {
         let history = self.reader.history;
         history.read(

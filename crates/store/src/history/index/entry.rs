@@ -1,9 +1,9 @@
 //! The entries of the history's index. An entry holds everything about one change of a key, except
 //! the old and the new value. For those, it holds their locations in a page of the history.
 //!
-//! An entry is encoded as four parts: the key's length, the key, the length of the last part (one
-//! byte), and a list of numbers. The key's length and the numbers are LEB128. Entries never outlive
-//! the process, so the encoding has no version.
+//! An entry is encoded as `[key length][key][length of the numbers][numbers]`. The third field is
+//! one byte. The key length and the numbers are LEB128. Entries never outlive the process, so the
+//! encoding has no version.
 
 use std::num::NonZeroU64;
 
@@ -80,8 +80,9 @@ impl<'a> RawEntry<'a> {
         })
     }
 
-    /// The entry's first number. For a change, this is the revision. A run's block directory uses
-    /// the same encoding, and there it is the offset of a block.
+    /// The entry's first number. For a change, this is the revision. The index also uses this
+    /// encoding to list its blocks of entries (see `run.rs`). There, the number is a block's
+    /// offset.
     pub(super) fn number(mut self) -> u64 {
         take_number(&mut self.numbers)
     }

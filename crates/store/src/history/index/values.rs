@@ -6,8 +6,8 @@ use bytes::Bytes;
 use super::entry::{ValueLocation, checksum};
 use crate::history::{History, HistoryEntry, HistoryReadError, PAGE_BYTES, Page, PageHeader, SeekTarget};
 
-/// The maximum number of values that are read individually from one page. For a further value, the
-/// whole page is read.
+/// The maximum number of values that are read individually from one page. If more values are
+/// needed, the whole page is read.
 const MAX_PARTS_PER_PAGE: usize = 8;
 /// The fixed cost of one read, expressed as bytes.
 const READ_COST_BYTES: u64 = 4 << 10;
