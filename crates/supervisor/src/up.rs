@@ -23,7 +23,7 @@ use crate::supervision::{
 use crate::timeline::Verbosity;
 use upkeep::Upkeep;
 
-/// With `--relays`, how long to wait for the daemons to listen.
+/// With `--relays`, how long to wait for the daemons to answer before the cluster is formed.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster that is ready to be started.
@@ -89,9 +89,9 @@ impl Up {
         let chaos = self.chaos.take();
         let local = &self.local;
         let socket = self.open_socket().await?;
-        // Register this supervisor, so that control commands can find it wherever its data
-        // directory is. A failure is tolerable: they still find it in a default directory, or
-        // through `--data-dir`.
+        // Register this supervisor, so that control commands such as `ps` can find it even if its
+        // data directory is not a default one. Ignore a failure: those commands still search the
+        // default directories, and the user can pass `--data-dir`.
         let _registration = Registration::publish(local).ok();
 
         // Reserve the cluster's ports, so that a demo or test that starts at the same moment avoids
@@ -100,9 +100,9 @@ impl Up {
         let mut ports = Ports::default();
         ports.try_claim_cluster(&local.cluster);
 
-        // When running the repository's example cluster file, lock that file's directory. The lock
-        // tells the `synod` client that this cluster is running. If locking fails, the user has to
-        // name the cluster file.
+        // If the cluster file is the repository's example file, lock the directory that contains
+        // it. The `synod` client selects that file automatically only while the directory is
+        // locked. Ignore a failure: the user can still pass the file to `synod` with `--cluster`.
         let _lock = match local.cluster_file.parent() {
             Some(directory) if local.cluster_file.ends_with(EXAMPLE) => local_cluster::claim(directory).ok(),
             _ => None,
@@ -217,8 +217,8 @@ impl Up {
         Ok(supervisor)
     }
 
-    /// Runs the tasks that accompany a formed cluster: readiness messages, membership tracking,
-    /// gateways and random kills.
+    /// Runs the background tasks of a formed cluster. They announce when the cluster serves, track
+    /// its members, run the gateways, and kill processes at random if `chaos` is set.
     async fn supervise(
         &self,
         supervisor: &Supervisor,

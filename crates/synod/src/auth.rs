@@ -273,9 +273,9 @@ async fn set_password(
     let client = invocation.client();
     client.change_rights(change(user, Some(first))).await?;
 
-    // Also store a bcrypt hash of the password, which is needed to export a snapshot in etcd's
-    // format. Errors are ignored. The command is refused below cluster version 5, and the user's
-    // next login stores the hash anyway.
+    // The first hash (Argon2) serves for logins. Also store the second hash (bcrypt), which is
+    // needed to export a snapshot in etcd's format. Ignore an error: clusters below cluster version
+    // 5 refuse this command, and a gateway stores a missing bcrypt hash at the user's next login.
     let _ = client.administer(&AdminCommand::KeepEtcdPasswords(vec![second])).await;
     eprintln!("done");
     Ok(Exit::Ok)

@@ -202,8 +202,9 @@ fn open(file: &Path) -> anyhow::Result<File> {
     opened.with_context(|| format!("{} can't be opened", name(file, "standard input")))
 }
 
-/// Opens a backup file. If `path` is an archive, opens the base backup from which the moment `at`
-/// is restored. In that case, it also returns the changes that lead from that backup to `at`.
+/// Opens a backup file, or the archive in the directory `path`. For an archive, `at` is the
+/// revision or time to restore, and defaults to the archive's end. The result is then a base backup
+/// from the archive, and the changes that lead from that backup to `at`.
 fn open_at(path: &Path, at: Option<Moment>) -> anyhow::Result<(File, Option<Replay>)> {
     if !path.is_dir() {
         let file = open(path)?;
@@ -252,8 +253,8 @@ pub(crate) fn read(
             .try_for_each(|(key, record)| on_item(KeyValue { key, record }))?;
     }
 
-    // The reader has notes for the user about an etcd snapshot. Print all but the first, which only
-    // summarizes the snapshot's contents.
+    // If the file is an etcd snapshot, the reader has collected notes for the user. Print all but
+    // the first, which only summarizes the snapshot's contents.
     reader.notes().iter().skip(1).for_each(|note| eprintln!("{note}"));
     Ok(reader.finish().with_context(name)?.summary.revision)
 }

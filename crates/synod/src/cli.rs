@@ -80,7 +80,8 @@ impl Arguments {
     /// `self.endpoints` to the addresses, or to `None` for a file.
     ///
     /// A flag takes precedence over an environment variable. `SYNOD_ENDPOINTS` takes precedence
-    /// over `SYNOD_CLUSTER`, unless the command needs the cluster file.
+    /// over `SYNOD_CLUSTER` unless `needs_file` is set, which means that the command can't work
+    /// with addresses alone.
     fn choose_cluster(&mut self, matches: &ArgMatches, needs_file: bool) -> anyhow::Result<()> {
         self.endpoints = ClusterSource::endpoints(matches)?;
         let is_flag = matches.value_source("endpoints") == Some(ValueSource::CommandLine);
@@ -161,8 +162,8 @@ pub(crate) fn run() -> ExitCode {
         .unwrap_or_else(|error| error.exit());
     let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
 
-    // Two kinds of commands need no cluster, so they run before any cluster file is loaded: those
-    // that read a backup, and tools such as `completions`.
+    // Two kinds of commands run before any cluster file is loaded, because they need none: the
+    // commands that read a backup, and the `Tool` commands, such as `completions`.
     if let Some(ended) = arguments.command.as_ref().and_then(|command| command.run_offline(false).transpose())
     {
         return report_exit(ended).into();
@@ -180,8 +181,8 @@ pub(crate) fn run() -> ExitCode {
 
     if let Some(Command::Admin(admin)) = &command {
         // A cluster file with addresses on other hosts is rejected unless it has a certificate
-        // directory. `admin certificates` must be able to load such a file, so let its output
-        // directory serve as the certificate directory.
+        // directory. But `admin certificates` must load the file before any certificates exist. So
+        // let the command's output directory serve as the certificate directory.
         arguments.cluster.tls = admin.makes_certificates().or(arguments.cluster.tls);
     }
     let needs_file = matches!(&command, Some(Command::Admin(admin)) if admin.needs_file());
@@ -314,9 +315,10 @@ impl Command {
                 synod_console::log::detach()
             }
             Command::Lease(lease) if lease.keeps() => synod_console::log::detach(),
-            // A candidate prints a line on standard output when it wins the election. That line is
-            // only a message, so the background thread writes it too. If `elect` only observes the
-            // election, its lines are data, and are still written directly.
+            // When `elect` campaigns and wins, it prints a line on standard output. That line is
+            // only a message, so a background thread writes it too. When `elect` only observes an
+            // election, its output is data. That output doesn't use `println!`, so it is still
+            // written directly.
             Command::Elect(_) => {
                 synod_console::log::detach();
                 synod_console::log::detach_stdout();
@@ -331,8 +333,8 @@ impl Command {
         matches!(self, Command::Archive(_) | Command::Backup(_) | Command::Admin(_))
     }
 
-    /// Whether the command may change the cluster, so that its outcome is unknown if it is
-    /// interrupted.
+    /// Whether the command may change the cluster. If so, `synod` prints which cluster it has
+    /// selected automatically, and the prompt warns of an unknown outcome after Ctrl-C.
     fn is_write(&self) -> bool {
         match self {
             Command::User(auth::User::List { .. }) | Command::Role(auth::Role::List { .. }) => false,

@@ -68,7 +68,7 @@ pub(crate) fn report_exit(ended: anyhow::Result<Exit>) -> Exit {
 
 /// If the error means that a write's outcome is unknown, returns a message that suits the command
 /// line. The client library's own message recommends calling a Rust function, which is useless in a
-/// shell.
+/// shell. Two kinds of upgrade errors may quote the library's message, so they are reworded too.
 fn describe_unknown(error: &anyhow::Error) -> Option<String> {
     let mut context = String::new();
     for cause in error.chain() {

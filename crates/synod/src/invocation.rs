@@ -58,8 +58,9 @@ impl Invocation {
         self.client.get_or_init(connect).with_deadline(self.deadline)
     }
 
-    /// A client for a read before a change, to find out whether to print "nothing to do". Its
-    /// deadline is short, because the change is made even if this read fails.
+    /// A client with a short deadline. Some commands read the current state before they change it,
+    /// only to find out whether to print "nothing to do". The change is made even if that read
+    /// fails, so the read should not delay it for long.
     pub(crate) fn probing_client(&self) -> Client {
         self.client().with_deadline((self.deadline / 5).min(PROBE_TIMEOUT))
     }

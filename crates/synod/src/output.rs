@@ -65,7 +65,8 @@ impl Format {
         }
     }
 
-    /// Prints a report that contains no keys or values.
+    /// Prints a report, such as the cluster's status. Don't use this for stored keys or values,
+    /// because it ignores `Raw` and always escapes control characters.
     pub(crate) fn report(self, report: &(impl Serialize + Display)) -> anyhow::Result<()> {
         match self {
             Format::Json => println!("{}", escape_json(&serde_json::to_string(report)?)),

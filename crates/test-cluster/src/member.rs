@@ -23,7 +23,8 @@ pub(crate) struct Member {
     /// An acceptor's in-memory disk, which is created at its first start.
     votes: Option<Votes>,
     is_running: bool,
-    /// The thread that serves the port. It ends when the sender is dropped.
+    /// The thread that serves the port, and a channel to it. Dropping the channel's `Sender` stops
+    /// the thread.
     thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 

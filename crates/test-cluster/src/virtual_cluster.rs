@@ -70,9 +70,12 @@ impl Builder {
     ///
     /// The directories remain when the cluster is dropped, and the next cluster with the same
     /// `directory` resumes from them. So reproducing a run takes the same initial files, as well as
-    /// the same seed. If an acceptor's directory was [wiped](VirtualCluster::wipe), the next
-    /// cluster can't use `Builder::start`, because forming it would fail. In that case, call
-    /// [`Builder::build`] and start the members yourself.
+    /// the same seed.
+    ///
+    /// If an acceptor's directory was [wiped](VirtualCluster::wipe), the next cluster can't use
+    /// `Builder::start`. That method runs the formation again, which fails if an acceptor of a
+    /// formed cluster has an empty disk. In that case, call [`Builder::build`] and start the
+    /// members yourself.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Builder {
         self.disks.directory = Some(directory.into());
         self
@@ -427,8 +430,9 @@ impl VirtualCluster {
         work(self.machines().entry(node).or_insert_with(|| self.disks.machine(node)))
     }
 
-    /// Returns the id of `host`. Panics if it names a member that has no host yet, because a test
-    /// that injects a fault into such a member has probably mistyped the id.
+    /// Converts `host` to a `NodeId`. Panics if that is a member without a host, because the test
+    /// has probably mistyped the id. Any client id is accepted, because hosts for clients are
+    /// created on first use.
     #[track_caller]
     fn existing_host(&self, host: impl Into<NodeId>) -> NodeId {
         let node = host.into();

@@ -2,12 +2,12 @@
 //!
 //! | deleted | what happens |
 //! |---|---|
-//! | the control socket or the timeline | The supervisor recreates the file. |
-//! | the cluster file | It is recreated if it was in the data directory. Otherwise, processes start with a copy in the data directory until the file is back. |
+//! | the control socket, or the timeline (the supervisor's event log) | The supervisor recreates the file. |
+//! | the cluster file | It is recreated if it was in the data directory. Otherwise, the supervisor writes a copy to the data directory, and passes that copy to the processes that it starts until the original is back. |
 //! | the whole data directory | The supervisor stops, so that the next supervisor begins a new cluster. |
 //!
-//! A deleted log is recreated at its process's next start. The loss of a single member's directory
-//! is reported by the `readiness` module.
+//! A process's log file is recreated when that process next starts. The loss of a single member's
+//! directory is reported by the `readiness` module.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -88,8 +88,7 @@ impl<'a> Upkeep<'a> {
         }
     }
 
-    /// Restores the deleted `file`. Returns a phrase that describes the action, for the
-    /// supervisor's event log.
+    /// Restores the deleted `file`. Returns a phrase that describes the action, for the timeline.
     async fn restore(&self, file: &Path, supervisor: &Supervisor) -> io::Result<String> {
         if file == self.local.timeline() {
             supervisor.state().fleet.timeline().restore()?;

@@ -69,15 +69,16 @@ impl Series {
     }
 
     /// Verifies the new backup and gives it its final name. Only then are all but the newest `keep`
-    /// backups deleted. Returns the new backup's path.
+    /// backups deleted. A backup with a higher revision than the new one is always kept. Returns
+    /// the new backup's path.
     pub(super) fn finish(self, keep: usize) -> anyhow::Result<PathBuf> {
         let verified = verify(File::open(self.unverified())?)
             .context("the new backup can't be read back, so check this disk; no older backup was deleted")?;
         let revision = verified.summary.revision.0;
 
-        // Remove the permissions of "others". The umask can't be relied on for this, because it
-        // can't be configured in a container. Errors are ignored, because some file systems have no
-        // permissions.
+        // Deny access to users outside the file's owner and group, as `chmod o-rwx` does. The umask
+        // can't be relied on for this, because it can't be configured in a container. Errors are
+        // ignored, because some file systems have no permissions.
         let mode = self.unverified().metadata()?.permissions().mode();
         let _ = fs::set_permissions(self.unverified(), Permissions::from_mode(mode & 0o770));
 
@@ -140,7 +141,8 @@ impl Series {
     }
 }
 
-/// Fails if `path` is the link to the newest backup, and an older backup has a higher revision.
+/// Fails if `path` is the link `latest.backup`, and an older backup in the same directory has a
+/// higher revision than the link's target.
 ///
 /// In that case, the cluster has either lost its data or been rolled back on purpose. Only the user
 /// knows which backup should be restored.

@@ -12,8 +12,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command, Error};
 
 /// Groups of synonyms for a command, mostly from other programs. If the user types an unknown
-/// command that is in a group, the suggestion is the group's first name that is a valid command
-/// there.
+/// command that is in a group, the suggestion is the group's first name that is valid at that
+/// position. For example, `synod create` suggests `put`, and `synod user create` suggests `add`.
 const COMMANDS: &[&[&str]] = &[
     &["put", "add", "grant", "set", "write", "create", "insert", "update", "new", "cas"],
     &["get", "read", "cat", "show", "fetch"],

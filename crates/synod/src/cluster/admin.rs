@@ -378,9 +378,10 @@ impl Admin {
             Step::Change(change) => change.run(invocation).await,
             Step::Certificates { directory, user: Some(user) } => {
                 let now = SystemTime::now();
-                // Read the cluster file again, to get the certificate directory that the cluster's
-                // processes use. `invocation.cluster` can't provide it, because its certificate
-                // directory was overridden with this command's output directory.
+                // `make_for_user` checks that the running cluster trusts the CA in the output
+                // directory. For that, it needs the certificate directory that the cluster file
+                // names, so read the file again. In `invocation.cluster`, that setting was
+                // overridden with the output directory.
                 let cluster = Cluster::read(invocation.file.clone().unwrap_or_default())?;
                 let own = certificates::make_for_user(&cluster, &directory, &user, now)?;
                 let own = own.display();
@@ -446,9 +447,9 @@ fn members_object(present: &Membership, next: Option<u64>) -> Value {
     })
 }
 
-/// Prints how many disks the cluster can lose. For a new cluster, the number is computed from the
-/// cluster file instead of the members' status. Such a cluster has no data yet, and its learners
-/// may not be running.
+/// Prints how many disks the cluster can lose. If `has_data` is set, the number comes from the
+/// members' status. Otherwise the cluster has just been formed, and its learners may not be running
+/// yet, so the number is computed from the cluster file.
 async fn report_spare_disks(cluster: &Cluster, has_data: bool) {
     let (acceptors, learners) = (cluster.quorums.count(), cluster.learners.len());
     let spare = match has_data {
@@ -514,8 +515,9 @@ async fn limit(
         done?;
     }
 
-    // Read the value limit first. When this read returns, the learner that answered it has also
-    // applied the newest quota. The status that is requested next can therefore show that quota.
+    // The order of these two reads matters. The value limit is read with a quorum read, so
+    // afterwards at least one learner has applied the newest quota. The status takes the quota from
+    // the learner that has applied the most, and is therefore up to date.
     let value_limit = client.value_limit().await?;
     let quota = status::status(&invocation.cluster).await.total;
     let object = json!({

@@ -137,7 +137,7 @@ fn pipe(mut rescue: Rescue) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Builds the context for the new cluster from the cluster file given with `--into`.
+/// Builds an `Invocation` for the new cluster, from the cluster file given with `--into`.
 ///
 /// Connections to other hosts need either certificates or `--insecure`. If the file has addresses
 /// other than loopback but configures neither, the new cluster uses the old cluster's setting.

@@ -81,7 +81,7 @@ pub(super) async fn known_placement(invocation: &Invocation, cluster: &Cluster) 
 }
 
 /// Prints which sites `cluster` can lose and still keep serving, assuming that all its members are
-/// up. Prints a warning if it can't afford to lose any site.
+/// up. Prints a warning if it can't afford to lose any site, and nothing if no member has a site.
 pub(super) fn report_tolerance(cluster: &Cluster, placement: &Placement) {
     match SiteTolerance::new(cluster, placement, |_| true) {
         Some(sites) if sites.may_lose.is_empty() => eprintln!("warning: {sites}"),

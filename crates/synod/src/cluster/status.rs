@@ -28,8 +28,11 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    /// Prints the status. The exit code is that for "no quorum" if too few acceptors are up to
-    /// choose a value.
+    /// Prints the status. The first of these conditions that holds determines the exit code:
+    ///
+    /// - `Usage`: most processes have a different cluster file than this command.
+    /// - `NoQuorum`: too few acceptors are up to choose a value.
+    /// - `Failed`: `--check` has found a defect.
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let began = Instant::now();
         let overview = loop {

@@ -51,7 +51,8 @@ pub(crate) fn lines(text: &str, is_in_quotes: impl Fn(&str) -> bool) -> Vec<&str
 
 /// Rejects a word that would probably not be parsed as the user intends, because of its quotes. For
 /// example, the JSON `{"a":1}` would lose its quotes and become `{a:1}`. Conversely, typographic
-/// (curly) quotation marks would become part of the word.
+/// (curly) quotation marks would become part of the word. So would single quotes, if the calling
+/// parser doesn't accept them.
 ///
 /// `typed` is the rest of the line, starting at the word's first character. `quotes` are the
 /// characters that the calling parser accepts as quotes.

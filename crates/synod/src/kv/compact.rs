@@ -29,7 +29,8 @@ pub(crate) struct Compact {
 impl Compact {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         // A compaction succeeds even if the history is already compacted. To be able to print
-        // "nothing to do", first try to read an arbitrary key at the preceding revision.
+        // "nothing to do", first read an arbitrary key at the preceding revision. If that read
+        // fails with `Compacted`, there is nothing left to compact.
         let before = Revision(self.revision.saturating_sub(1));
         let read = invocation.probing_client().list(KeyRange::one("any")).at(before).next().await;
         invocation.client().compact(Revision(self.revision)).await?;

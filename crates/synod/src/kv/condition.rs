@@ -51,8 +51,8 @@ impl Condition {
     }
 }
 
-/// Applies `change` to a key if all predicates hold. Otherwise, prints the key's current state.
-/// Returns the exit code, and the new revision if something has changed.
+/// Applies `change` to a key if all predicates hold. Otherwise, prints why they don't hold. Returns
+/// the exit code, and the new revision if something has changed.
 pub(crate) async fn change_if(
     client: &Client,
     key: Bytes,

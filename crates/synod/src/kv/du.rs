@@ -142,7 +142,7 @@ struct Tally<'a> {
     options: &'a Du,
     separator: Vec<u8>,
     total: Row,
-    /// The unfinished rows: one for each prefix of the latest key, shortest first.
+    /// The unfinished rows: one for each prefix of the latest key, up to `--depth`, shortest first.
     open: Vec<Row>,
     /// The largest finished rows. The smallest row is on top of the heap, so that it is dropped
     /// first.
@@ -234,9 +234,9 @@ impl Tally<'_> {
     }
 }
 
-/// Prints the progress on standard error until it is dropped. It runs in its own thread instead of
-/// printing as keys arrive, because no key arrives while an etcd snapshot is being verified and
-/// indexed.
+/// Prints the progress on standard error until it is dropped. It needs its own thread, because
+/// there may be a long time without any keys. If `--backup` names an etcd snapshot, for example,
+/// the file is verified and indexed before the first key is read.
 struct Progress {
     keys: Arc<AtomicU64>,
     _running: mpsc::Sender<()>,

@@ -1,7 +1,7 @@
 //! `synod import`: writes the keys from an export by Synod, Consul or etcdctl to the cluster.
 //!
-//! All input is read and validated before the first put, so invalid input changes nothing. It also
-//! means that in `synod list | synod import`, the listing never has to wait for the puts.
+//! All input is read and validated before the first put, so invalid input changes nothing. As
+//! another consequence, slow puts can't block the `list` in `synod list | synod import`.
 
 mod formats;
 
@@ -152,9 +152,9 @@ impl Import {
     }
 }
 
-/// Calls `call` for each entry to send a request, and keeps several requests in flight. Passes the
-/// replies to the callback `answered`, in key order. After an error, it sends no more requests, but
-/// waits for those in flight.
+/// Sends one request for each entry, using the function `call`, and keeps several requests in
+/// flight. Passes the replies to the callback `answered`, in key order. After an error, it sends no
+/// more requests, but waits for those in flight.
 async fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send + 'static>(
     invocation: &Invocation,
     entries: Entries,

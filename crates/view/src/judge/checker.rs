@@ -3,8 +3,8 @@
 //! prints a `save` line to persist its state. The judge simulates crashes, and restarts the program
 //! with its saved state.
 //!
-//! After each step of the program, the checker for its role receives the program's input, its
-//! output, and its earlier crashes.
+//! After each step of the program, the checker for the program's role receives the step's input and
+//! output, and the list of the program's earlier crashes.
 
 use super::habits::Habits;
 use super::rule::Violation;
@@ -37,9 +37,9 @@ pub(super) struct Crash {
 }
 
 impl Exchange<'_> {
-    /// Explains a mistake as the result of a crash. `what` names something that the program knew at
-    /// `step` and has since forgotten, such as "your promise". Returns `None` unless the program
-    /// has crashed at `step` or later, and otherwise blames the first such crash.
+    /// Returns a hint that blames a crash for a mistake. `what` names something that the program
+    /// knew at `step` and has since forgotten, such as "your promise". The hint names the first
+    /// crash at `step` or later. Returns `None` if there is no such crash.
     ///
     /// The crash is very likely the cause, because the judge minimizes a failing run until only the
     /// necessary crashes remain.

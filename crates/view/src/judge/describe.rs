@@ -29,9 +29,8 @@ pub(super) fn proposal(vote: &Vote, is_log: bool) -> String {
     format!("proposal {} ({}){}", vote.ballot, value(&vote.value), slot(vote.slot, is_log))
 }
 
-/// Shortens a long list by replacing its middle with one item, such as "5 more". `more` creates
-/// that item from the number of omitted items. The items before index `first` aren't part of the
-/// list, and are kept.
+/// Shortens `items[first..]`, if it is long, by replacing its middle with one item such as "5
+/// more". The function `more` creates that item from the number of omitted items.
 pub(super) fn abridge<T>(items: &mut Vec<T>, first: usize, more: impl FnOnce(usize) -> T) {
     let middle = first + SHOWN_AT_EACH_END..items.len().saturating_sub(SHOWN_AT_EACH_END);
     if middle.len() > 1 {
@@ -50,7 +49,7 @@ fn abridged(items: impl Iterator<Item = String>) -> Vec<String> {
     items
 }
 
-/// The phrase for the last line, which is also the last item that [`lines`] would list.
+/// The phrase for the last of `lines`, or `None` if there are no lines.
 pub(super) fn last_of(lines: &[Line], is_log: bool) -> Option<String> {
     abridged(lines.iter().map(|it| line(it, is_log))).pop()
 }

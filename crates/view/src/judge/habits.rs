@@ -119,8 +119,9 @@ impl Habits {
         fitting.next().is_none().then(|| format!("In all {cases} cases in which it mattered, {mistake}."))
     }
 
-    /// Describes the safe variants of Paxos that the program has used. The descriptions call them
-    /// safe, which holds only if the program has broken no rule.
+    /// Describes the safe variants of Paxos that the program has used. Call this only if the
+    /// program has broken no rule, because the descriptions tell the student that the behaviour is
+    /// safe.
     pub(super) fn variants(&self) -> impl Iterator<Item = &'static str> {
         self.0.iter().filter(|(_, evidence)| evidence.cases > 0).filter_map(|(habit, _)| habit.variant())
     }

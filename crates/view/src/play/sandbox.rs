@@ -1,7 +1,7 @@
 //! The sandbox: the small simulated cluster of the interactive Paxos lessons. It runs the real
 //! acceptor, proposer and learner code, and the user steps through it manually. For comparison, it
-//! can run two-phase commit instead. Only this file and `actions` change its state. The code that
-//! draws, narrates and grades a run only reads it.
+//! can run two-phase commit instead. Only this module and its submodule `actions` change the
+//! sandbox's state. The code that draws, narrates and grades a run only reads that state.
 //!
 //! The sandbox has some terms of its own:
 //!
@@ -46,7 +46,7 @@ use super::two_phase::{Coordinator, Participant};
 /// Maximum number of background messages after one move. Exceeding it indicates a livelock.
 const MAX_BACKGROUND_MESSAGES: usize = 10_000;
 
-/// The state of a node that outlives its restarts.
+/// A process of the sandbox. This struct remains when the process is killed or restarted.
 #[derive(Default)]
 pub(crate) struct Process {
     /// The running role. `None` while the process is dead.
@@ -97,8 +97,8 @@ pub(crate) struct Sandbox {
     broken: Option<String>,
     /// The moves of each moment that has been played, as text such as `kill-a2`.
     played: Vec<String>,
-    /// The current time in the diagram. It advances by 1 for each moment, and a little more if the
-    /// moment has several moves.
+    /// The current time in the diagram. It advances by 1 for each moment. If a moment has several
+    /// moves, each move after the first adds a fraction (`MOVE_SPACING`).
     at: f64,
 }
 
@@ -372,9 +372,11 @@ impl Sandbox {
     }
 
     /// Whether a background message can be delivered without changing anything that the user sees.
-    /// A heartbeat with a higher ballot, for example, would raise an acceptor's promise. So a
-    /// heartbeat is delivered only if its ballot equals the acceptor's promise, or the acceptor
-    /// isn't a member.
+    ///
+    /// This concerns the leader's background messages to acceptors: heartbeats (an `Accept` without
+    /// entries) and disk positions (`Reached`). A heartbeat with a higher ballot, for example,
+    /// would raise the acceptor's promise. So these messages are delivered only if their ballot
+    /// equals the acceptor's promise, or the acceptor isn't a member.
     fn is_harmless(&self, to: NodeId, message: &Message) -> bool {
         let ballot = match message {
             Message::Acceptor(
@@ -445,7 +447,9 @@ impl Sandbox {
         }
     }
 
-    /// Records the value of `vote` as chosen if a quorum has voted at its ballot in its slot.
+    /// Records the value of `vote` as chosen if a quorum has voted at its ballot in its slot. In
+    /// two-phase commit, a vote records the coordinator's decision, so one vote is enough.
+    ///
     /// Panics if a different value is already chosen there, unless the lesson has injected a bug.
     /// (S1 to S6 in the message are the safety rules of Paxos, as listed in `specification.md`.)
     fn note_chosen(&mut self, vote: &Vote) {
@@ -623,9 +627,9 @@ impl Sandbox {
         }
     }
 
-    /// Describes what the acceptors reported for `slot` in Phase 1 of `ballot`. Only the promises
-    /// that arrived until the proposer became the leader are included. Also returns whether any of
-    /// them reported a vote.
+    /// Describes what the acceptors reported for `slot` in Phase 1 of `ballot`. Promises that
+    /// arrived after the proposer became the leader are left out. Also returns whether any of the
+    /// described promises reported a vote.
     pub(super) fn describe_phase1(&self, ballot: Ballot, slot: Slot) -> (String, bool) {
         let began =
             self.lanes.leads.values().flatten().find(|lead| lead.2 == ballot).map_or(self.at, |lead| lead.0);

@@ -100,8 +100,9 @@ struct Reader<F> {
 struct MisreadEvidence {
     /// The number of objects in etcd's format.
     etcd_keys: usize,
-    /// How many of those objects have a `value` field. If none has, the export was probably made
-    /// with `--keys-only`. But etcd also omits the field for an empty value.
+    /// How many of those objects have a `value` field. etcd omits that field for an empty value, so
+    /// a few objects without it are normal. If no object has it, the export was probably made with
+    /// `--keys-only`.
     etcd_values: usize,
     /// The number of unmarked objects.
     unmarked: usize,
@@ -121,9 +122,8 @@ struct MisreadEvidence {
     /// objects are in Consul's format. The whole input may then come from Consul, and a script may
     /// have removed each `flags` field that was 0.
     has_encoded_value: bool,
-    /// This concerns the objects that were read as Consul's and whose `flags` is a string, such as
-    /// `"1"`. `None` if none of them has a value. Otherwise, whether any of their values is
-    /// evidently base64.
+    /// Whether any value is evidently base64, among the objects that were read as Consul's and
+    /// whose `flags` is a number in quotes, such as `"1"`. `None` if no such object has a value.
     ///
     /// `Some(false)` is suspicious. `flags` may be a field that a user has added to a Synod export,
     /// and the values may be plain text that must not be decoded.

@@ -1,8 +1,10 @@
 //! Applies the user's actions to the sandbox, which is the simulated cluster of the interactive
 //! Paxos lessons. One action is called a *move*. A move can:
 //!
-//! - deliver or drop a message;
-//! - kill, start, pause, partition or wipe a process;
+//! - deliver, drop or duplicate a message;
+//! - kill, start, pause or resume a process;
+//! - partition two nodes from each other, or reconnect them;
+//! - wipe an acceptor's disk, or admit its new disk to the cluster;
 //! - send a client's request;
 //! - advance the clock of one process.
 //!
@@ -328,8 +330,9 @@ impl Sandbox {
     /// Performs the operator's next step in replacing an acceptor's disk. The user repeats this
     /// move until the replacement is complete.
     ///
-    /// If the disk is still empty, it first joins the cluster, which doesn't yet make it a member.
-    /// Each move then asks the leader for a membership change that admits the disk.
+    /// If the disk is still empty, this first initializes it with the cluster's identity and a new
+    /// disk id (`FormStep::Join`). The disk isn't in the roster yet, so its votes don't count. Each
+    /// move then asks the leader for a membership change that adds the disk to the roster.
     fn on_replace(&mut self, acceptor: AcceptorId) -> Result<Moment, String> {
         let node = NodeId::from(acceptor);
         if !self.runs(node) {
@@ -496,7 +499,8 @@ impl Sandbox {
         Moment::new(node, Mark::Plain, explanation)
     }
 
-    /// Lets time pass for one node, until it sends a visible message.
+    /// Lets time pass for one node, until it sends a visible message. For a process, at most
+    /// `MAX_WAIT_MS` pass.
     fn on_wait(&mut self, node: NodeId) -> Result<Moment, String> {
         if let Some(client) = self.clients.get_mut(&node) {
             let sent = client.wait();

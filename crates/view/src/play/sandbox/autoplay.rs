@@ -66,8 +66,8 @@ impl Sandbox {
         }
     }
 
-    /// The next move. Returns `None` if nothing is left to do, or if no proposer is
-    /// [viable](Sandbox::viable_proposers).
+    /// The next move. Returns `None` if nothing is left to do, or if no message can be delivered
+    /// and no proposer is [viable](Sandbox::viable_proposers).
     pub(crate) fn next(&self) -> Option<String> {
         if let Some(envelope) = self.waiting().find(|envelope| self.is_up(envelope.to)) {
             return Some(format!("{}-{}", envelope.from, envelope.to));
@@ -94,7 +94,7 @@ impl Sandbox {
             self.acceptors().filter(|node| has_joined(node) && !self.is_member(*node) && self.is_up(*node));
 
         // A disk replacement can be stuck, because it needs a process that is dead or partitioned.
-        // Stop retrying it if the last six steps were all retries or dropped messages.
+        // Stop retrying it if each of the last six moves was a `replace` or dropped a message.
         let is_idle = |played: &&String| played.starts_with("replace-") || played.ends_with('x');
         let is_replacement_stuck = self.played.iter().rev().take_while(is_idle).count() >= 6;
         moves.extend(

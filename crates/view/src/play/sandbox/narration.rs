@@ -42,7 +42,7 @@ pub(crate) struct Delivered {
 pub(crate) struct BeforeDelivery {
     /// The receiver's status, if it is a proposer.
     pub(crate) status: Option<ProposerStatus>,
-    /// The slot that the receiver had applied, if it is a learner.
+    /// The last slot that the receiver had applied, if it is a learner.
     pub(crate) applied: Slot,
     /// The slots that were chosen.
     pub(crate) chosen: Vec<Slot>,
@@ -183,7 +183,8 @@ fn explain_envelope(envelope: &Envelope) -> Explanation {
 }
 
 /// Narrates a delivery by describing the receiver's first response. If there is no response,
-/// describes the delivered message instead.
+/// describes the delivered message instead. If the silent receiver is an acceptor that isn't a
+/// member, explains why it takes no part.
 fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
     let Delivered { to, replies, .. } = delivered;
     match sandbox.envelopes().get(replies.clone()).and_then(|envelopes| envelopes.first()) {
@@ -272,8 +273,8 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
 }
 
 /// A phrase such as `proposal 1.p1 (tea)`. If the message covers several slots, the phrase also
-/// names the slots. Otherwise one proposal would seem to have several values, which the paper
-/// doesn't allow.
+/// names the slots. Otherwise one proposal would seem to have several values, whereas a proposal in
+/// "Paxos Made Simple" has exactly one.
 fn proposal(ballot: Ballot, drinks: &str, slots: SlotRange) -> String {
     match slots.first == slots.last {
         true => format!("proposal {ballot} ({drinks})"),
