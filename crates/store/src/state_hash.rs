@@ -18,8 +18,8 @@ use twox_hash::xxhash3_64::{DEFAULT_SECRET_LENGTH, RawHasher, SecretBuffer};
 use crate::outcome_codec;
 use crate::storage::RecordRef;
 
-/// Small parts are buffered up to this many bytes. The hash is the same as without buffering, but
-/// faster to compute.
+/// The hasher collects its input in a buffer of this many bytes. Hashing many small fields in one
+/// call is faster, and gives the same hash.
 const BUFFER_BYTES: usize = 2 << 10;
 
 /// The kinds of entries in the state hash. A number never changes its meaning.
@@ -121,7 +121,8 @@ impl SlotHasher {
         self.parts([&[kind::ATTACH], &lease.0.get().to_le_bytes()]);
     }
 
-    /// Hashes that the store has jumped to `revision`, at the end of a restore or during an import.
+    /// Hashes that the store's revision was set directly to `revision`. This happens at the end of
+    /// a restore or import, and when a command skips revisions.
     pub(crate) fn restore_end(&mut self, revision: Revision) {
         self.parts([&[kind::RESTORE_END], &revision.0.to_le_bytes()]);
     }
@@ -136,7 +137,8 @@ impl SlotHasher {
         self.parts([&[kind::RIGHTS], &wire::hash_of(rights).to_le_bytes()]);
     }
 
-    /// Hashes a change of the storage quota's usage by `delta_bytes`, modulo 2^64.
+    /// Hashes that the usage of the storage quota has changed by `delta_bytes`. A decrease is
+    /// passed as a wrapped-around number (two's complement).
     pub(crate) fn quota(&mut self, delta_bytes: u64) {
         self.parts([&[kind::QUOTA], &delta_bytes.to_le_bytes()]);
     }

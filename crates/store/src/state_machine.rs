@@ -7,7 +7,8 @@
 //!
 //! Each value is a batch of commands. The commands are decoded without copying, so memory is
 //! allocated only for stored keys and values, and for cached replies. If a batch entry is not a
-//! valid command, every learner skips it, and only the state hash changes.
+//! valid command at the slot's cluster version, every learner skips it, and only the state hash
+//! changes.
 
 use std::sync::Arc;
 
@@ -124,18 +125,22 @@ impl<S: Storage> StateMachine<S> {
         Parts { apply_state: self.apply_state, sessions, leases, authorizer: Arc::clone(&self.authorizer) }
     }
 
-    /// The highest cluster version at which this state can apply every slot.
+    /// The highest cluster version at which any command can safely be applied to this state.
     ///
-    /// This is the newest version, unless the state was saved by Synod's first release, which
-    /// doesn't record who owns each lease. The owners are then *lost*, and the result is version 1,
-    /// at which no command depends on owners. They stay lost until a slot at version 1 is applied
-    /// or the last lease ends.
+    /// Normally this is the newest version. The exception is a state that was saved by Synod's
+    /// first release, which doesn't record the user who owns each lease. The owners are then
+    /// *lost*. From version 2 on, a command's outcome may depend on the owners, so the result is
+    /// version 1.
+    ///
+    /// The owners stop being lost when the last lease ends. They also stop being lost when a slot
+    /// with commands is applied at version 1, because all learners then clear their owners.
     #[inline]
     pub fn max_applicable_version(&self) -> BatchVersion {
         if self.leases.owners().are_lost() { BatchVersion::V1 } else { BatchVersion::NEWEST }
     }
 
-    /// The cluster version, if it is 3 or higher. It never decreases.
+    /// The cluster version, if it is 3 or higher. It never decreases. Versions 1 and 2 aren't
+    /// stored in the state; they appear only in the header of each batch.
     pub fn cluster_version(&self) -> Option<ClusterVersion> {
         self.apply_state.version
     }
@@ -221,8 +226,8 @@ impl<S: Storage> StateMachine<S> {
                 }
                 Some(Command::Expire { session, renewed }) => {
                     // A cluster that is formed as the target of a restore begins its log with an
-                    // expiry of the reserved `LOAD_SESSION`. This puts the cluster in the loading
-                    // state.
+                    // expiry of `LOAD_SESSION`. No real session has that id. The command is only a
+                    // signal to enter the loading state.
                     let is_first = slot == Slot::FIRST && self.apply_state.stage() == Stage::New;
                     if session == LOAD_SESSION && is_first && batch_version >= BatchVersion::V4 {
                         self.apply_state.restoring = Some(RestoreState::AWAITED);
@@ -291,9 +296,12 @@ impl<S: Storage> StateMachine<S> {
         }
     }
 
-    /// Executes a request, or returns the cached reply if the request is a retry. `signed` is the
-    /// user on whose behalf the request was sent, if any. Such a request is valid only in a session
-    /// of that user.
+    /// Executes a request, or returns the cached reply if the request is a retry. Refuses the
+    /// request if its session isn't open, or if its sequence number is outside the session's window
+    /// of accepted numbers.
+    ///
+    /// `signed` is the user on whose behalf the request was sent, if any. Such a request is valid
+    /// only in a session of that user.
     fn call(
         &mut self,
         slot: Slot,
@@ -349,10 +357,12 @@ impl<S: Storage> StateMachine<S> {
         reply(slot, outcome)
     }
 
-    /// Runs one step of range tombstone collection, which cleans up after large deletes. The step
-    /// reads about `max_bytes`, and adds the deleted keys that it finds to `history`. If it has
-    /// found the last key under a tombstone, it returns the total number of that tombstone's keys;
-    /// see [`ApplyObserver::sweeps`].
+    /// Runs one step of the cleanup after large deletes. A large delete only adds a *range
+    /// tombstone*, which hides the deleted keys. Later steps read those keys, add their deletions
+    /// to `history`, and finally remove them from the storage engine.
+    ///
+    /// Each step reads about `max_bytes`. The step that finishes reading a tombstone's keys returns
+    /// their total number, which the delete itself couldn't report; see [`ApplyObserver::sweeps`].
     pub fn collect_tombstones(&mut self, max_bytes: u64, history: &mut History) -> Option<u64> {
         self.storage.collect(max_bytes, &mut self.leases, &mut self.authorizer, history)
     }
@@ -400,8 +410,8 @@ impl<S: Storage> StateMachine<S> {
         self.apply_state.stage()
     }
 
-    /// The backup or import from which the cluster was loaded, if the load began or ended at
-    /// cluster version 4 or higher.
+    /// The backup or import from which the cluster was loaded. This is recorded only from cluster
+    /// version 4 on.
     pub fn lineage(&self) -> Option<Lineage> {
         self.apply_state.lineage
     }
@@ -433,12 +443,13 @@ impl<S: Storage> StateMachine<S> {
         self.storage.into_engine()
     }
 
-    /// Notifies the engine that the next snapshot is a checkpoint.
+    /// Notifies the storage engine that its next snapshot of the keys will be saved as a
+    /// checkpoint.
     pub(crate) fn begin_checkpoint(&mut self) {
         self.storage.begin_checkpoint();
     }
 
-    /// Reports that the snapshot from the last [`StateMachine::checkpoint`] is durable.
+    /// Reports that the checkpoint which [`StateMachine::checkpoint`] last returned is durable.
     pub fn checkpoint_done(&mut self) {
         self.storage.end_checkpoint();
     }
@@ -455,7 +466,8 @@ impl<S: Storage> StateMachine<S> {
         self.sessions.len()
     }
 
-    /// Open sessions in the order of their ids, each with the slot of its last renewal.
+    /// Open sessions in the order of their ids, each with the slot of its latest command. Every
+    /// command renews its session, which postpones the session's expiry.
     pub fn renewals(&self) -> impl Iterator<Item = (SessionId, Slot)> + '_ {
         self.sessions.renewals()
     }

@@ -1,7 +1,7 @@
 //! A cluster whose processes all run on this host. The supervisor, the benchmarks and the tests
 //! that run real processes all start their clusters with this module, in these steps:
 //!
-//! 1. [`Ports`] claims free ports, and generates the part of a cluster file that lists the members.
+//! 1. [`Ports`] reserves free ports, and generates the cluster file's list of members.
 //! 2. [`LocalCluster::create`] writes that file and creates the directories. For an existing file,
 //!    [`LocalCluster::check`] runs the preflight checks instead.
 //! 3. [`LocalCluster::command`] returns a daemon's command, to which the caller may add flags and

@@ -1,8 +1,9 @@
 //! Streams the records of a snapshot chunk by chunk, without building a state. Backups use it.
 //!
-//! Only the records of one chunk are in memory at a time, along with all open sessions. The reader
-//! makes the same checks as [`SnapshotLoader`], except for the cluster's limits, which it may not
-//! know.
+//! The reader holds the records of only one chunk at a time. It keeps the rest of the state in
+//! memory, such as the sessions, leases and users. It makes the same checks as [`SnapshotLoader`],
+//! with two exceptions. It doesn't check the cluster's `[limits]` settings, which it may not know,
+//! and it accepts a cluster version that is too new for this release.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +42,8 @@ impl SnapshotReader {
         SnapshotReader(SnapshotLoader::without_limits(RecordSink::default()))
     }
 
-    /// A reader that expects a [keyless snapshot](crate::StateMachine::keyless_snapshot).
+    /// A reader that expects a [keyless snapshot](crate::StateMachine::keyless_snapshot), whose
+    /// header counts the keys but which contains none of them.
     #[doc(hidden)]
     pub fn keyless() -> SnapshotReader {
         SnapshotReader(SnapshotLoader::without_limits(RecordSink::default()).expecting_no_keys())

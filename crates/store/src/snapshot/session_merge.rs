@@ -13,9 +13,10 @@ use super::format::{Decoder, Item};
 
 /// The number of bytes of sessions that are read ahead. All lists share this budget.
 const READ_AHEAD_BYTES: Cap<usize> = Cap::size(512 << 10, 1..=500);
-/// A chunk is read again each time that its read-ahead runs out, but at most about this many times.
-/// With very many deltas, each list's share of `READ_AHEAD_BYTES` would be too small for that, so
-/// the budget is exceeded.
+/// Limits how often one chunk is read. The merge queues only some of a chunk's sessions at a time,
+/// and reads the chunk again for the next ones. With very many deltas, each list's share of
+/// `READ_AHEAD_BYTES` is tiny, which would cause too many reads. So each read queues at least 1/32
+/// of the chunk, even if that exceeds the budget.
 const MAX_READS_PER_CHUNK: usize = 32;
 
 /// Returns the chunk with this number, unless the read fails.
@@ -47,11 +48,12 @@ impl SessionMerge {
         self.queue.insert((first, number), Entry::Unread);
     }
 
-    /// Removes and returns the next open session that sorts before `changed`. Returns `None` if
-    /// there is no such session, or if `reread` fails.
+    /// Removes and returns the next open session whose id is lower than `changed`, or the next of
+    /// all open sessions if `changed` is `None`. Returns `None` if there is no such session, or if
+    /// `reread` fails.
     ///
-    /// `changed` is a session for which the caller has a newer state, so the entries for that
-    /// session are dropped. If `changed` is `None`, any remaining session may be returned.
+    /// The caller has a newer state of the session `changed`, so this discards that session's older
+    /// states.
     pub(super) fn next_before(
         &mut self,
         changed: Option<SessionId>,

@@ -34,8 +34,9 @@ impl SnapshotHead {
     }
 }
 
-/// A storage that discards all keys. It reports the number of keys from the latest header, so that
-/// the loader's check of that number passes.
+/// A storage that discards all keys, and holds only a count. The loader checks that its storage has
+/// as many keys as the header states. So the splitter sets the count from each header, which makes
+/// that check pass.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyCount(u64);
@@ -44,7 +45,8 @@ pub struct KeyCount(u64);
 #[doc(hidden)]
 #[derive(Debug)]
 pub enum SplitPart<'a> {
-    /// The final state has at least this cluster version.
+    /// The cluster version that has been read so far. A later delta may raise it, but never lowers
+    /// it.
     Version(ClusterVersion),
     /// The next chunk of the final state [without its keys](crate::StateSnapshot::without_keys).
     Metadata(Bytes),
@@ -59,10 +61,10 @@ pub enum SplitPart<'a> {
 /// gets those by reading the snapshot and the earlier deltas again, a few sessions at a time.
 #[doc(hidden)]
 pub struct SnapshotSplitter {
-    /// The number of snapshots and deltas whose header hasn't been pushed yet.
+    /// The number of snapshots and deltas whose header hasn't been passed to `push` yet.
     remaining: usize,
     earlier_sessions: SessionMerge,
-    /// The number of chunks that were pushed.
+    /// The number of chunks that were passed to `push`.
     chunks: usize,
     /// Encodes the metadata. `None` once the metadata is complete.
     encoder: Option<Encoder>,

@@ -25,8 +25,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a learner's first checkpoint, which a timer triggers.
 const FILE_TIMEOUT: Duration = Duration::from_secs(15);
 const FILE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The offset of the bit to flip in a journal segment (one file of an acceptor's log). This is the
-/// header's checksum. A later offset could be in preallocated space that is still unused.
+/// The offset of the byte to corrupt in a journal segment (one file of an acceptor's log). The byte
+/// is part of the checksum of the segment's header. A byte further into the file could be in
+/// preallocated space that is still unused, where a flip wouldn't be noticed.
 const SEGMENT_OFFSET: u64 = 72;
 /// The offset of a field in a segment's header: the number of the oldest segment that the journal
 /// still needs.
@@ -94,8 +95,9 @@ impl Corruptions {
     /// Whether `node` has a flipped bit that is still on disk, and that no scrub has found yet.
     ///
     /// Once a scrub has found the bit, the process's own report is trusted instead of the files.
-    /// The files don't show every repair, because a journal can drop the corrupt segment without
-    /// recording that in a new header.
+    /// The reason is that `is_present` can miss a repair. It learns which segments are dropped from
+    /// the newest segment's header, but a journal can also drop a segment without writing a new
+    /// header.
     fn is_undetected(&self, node: NodeId, scrub: &ScrubReport) -> bool {
         let is_found = |flip: &Flip| flip.found_before.is_some_and(|before| scrub.found_total > before);
         self.0.iter().any(|flip| flip.node == node && flip.is_present() && !is_found(flip))
@@ -122,8 +124,9 @@ impl Corruptions {
             return Ok(());
         }
 
-        // If the victim is a learner, another learner must be able to recover all keys after a
-        // crash. So the acceptors must still keep every slot after that learner's checkpoint.
+        // If the victim is a learner, another learner must be able to recover all keys, even if it
+        // crashes. It would restart from its checkpoint and replay the log. So the acceptors must
+        // still keep every slot after that checkpoint.
         let floors = survey.replies.values().filter_map(|(status, _)| match status {
             Status::Acceptor(status) => Some(status.floor),
             Status::Proposer(_) | Status::Learner(_) => None,
@@ -214,9 +217,10 @@ impl Target {
             return Some(Target { path, offset: SEGMENT_OFFSET, repair });
         }
 
-        // For a learner with the disk storage engine, use the oldest table file of the oldest
-        // store, because newer ones may be unfinished. For any other learner, use the oldest
-        // checkpoint, because a newer checkpoint is soon replaced.
+        // A learner with the disk storage engine keeps its keys in table files, in a `store-N`
+        // directory. Use the oldest table file of the oldest such directory, because newer ones may
+        // be unfinished. For any other learner, use the oldest checkpoint, because a newer
+        // checkpoint is soon replaced.
         let ((_, path), repair) = match numbered_entries(directory, "store-").pop_first() {
             Some((_, store)) => (
                 numbered_entries(&store.join("tables"), "").pop_first()?,

@@ -5,8 +5,8 @@
 //! before it acts on any process. The user may safely repeat a request.
 //!
 //! A supervisor that was started with `chaos` also kills random processes by itself, and restarts
-//! them soon afterwards. A process that the user has killed or paused has a *hold* instead, which
-//! keeps it in that state until the user undoes it.
+//! them soon afterwards. In contrast, a process that the user has killed or paused stays in that
+//! state until the user undoes it. The supervisor marks such a process with a *hold*.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,8 +33,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a process may take to answer after it was started, or to stop after SIGSTOP.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a user's request waits for the processes that `chaos` has killed, after restarting
-/// them.
+/// Before a user's fault is injected, the processes that `chaos` has killed are restarted. This is
+/// how long to wait for them to answer.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long `ps` waits for the cluster to be formed, before it shows the unformed cluster.
@@ -259,7 +259,9 @@ impl<'a> Executor<'a> {
         Vec::from_iter(groups.map(|(group, what)| format!("{} {what}", names_with_verb(&group)))).join("; ")
     }
 
-    /// Restarts the processes that `chaos` has killed, and waits briefly for them to answer.
+    /// Restarts the processes that `chaos` has killed, and waits briefly for them to answer. It
+    /// selects every supervised member that is down or hasn't answered, unless the member has a
+    /// hold or keeps failing to start.
     async fn end_random_kills(&self) {
         let is_victim = |state: &ClusterState, node| {
             state.is_supervised(node)
@@ -398,8 +400,8 @@ impl<'a> Executor<'a> {
         Ok(format!("{done}{}", self.caveats(nodes)))
     }
 
-    /// Returns text to append to the reply if some of `nodes` run but can't serve, such as ", but
-    /// a1 has no vote".
+    /// Returns text to append to the reply, such as ", but a1 has no vote". The text names each of
+    /// `nodes` that isn't a member, or is an acceptor that can't vote.
     fn caveats(&self, nodes: &[NodeId]) -> String {
         let state = self.supervisor.state();
         let caveat = |node: &NodeId| match state.statuses.get(node) {

@@ -1,8 +1,9 @@
 //! Finds the running supervisor to which a control command, such as `ps` or `kill`, is sent.
 //!
 //! A control command selects the same cluster as the `synod` client would, given the same flags,
-//! environment variables and working directory. The search never falls back to another cluster, and
-//! fails if several supervisors match.
+//! environment variables and working directory. If that cluster has no supervisor, the search
+//! doesn't fall back to another cluster. If `synod` would find no cluster at all, the search tries
+//! all default data directories. It fails if several supervisors match.
 //!
 //! A running supervisor publishes a *registration*, which gives its cluster and its data directory.
 //! Its control socket is in that directory.
@@ -22,8 +23,8 @@ use super::registration::{Registration, resolved};
 use super::socket::SocketPath;
 use crate::scenario::default_dirs;
 
-/// How long to keep searching. A supervisor needs some time to create its socket, both at its start
-/// and after the socket's file was deleted.
+/// How long to keep searching. A supervisor's socket may be missing for a moment: the supervisor
+/// may still be starting, or may be about to recreate a socket file that the user has deleted.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two searches.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -59,8 +60,9 @@ pub(super) enum Lookup {
     },
 }
 
-/// A control socket at which a supervisor may be listening, identified by the values of
-/// `--data-dir` and `--only`. `Display` prints those flags.
+/// A control socket at which a supervisor may be listening. It is identified by the supervisor's
+/// `--data-dir` and `--only`. (With `--only 2`, a supervisor runs just a2, p2 and l2, so several
+/// supervisors can share a directory.) `Display` prints those flags.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     data_dir: PathBuf,
@@ -232,8 +234,8 @@ async fn connect_to_one(candidates: &BTreeSet<Candidate>) -> Result<Option<Looku
 
 /// The data directories that `up` may have chosen by default for the cluster in `file`.
 fn default_directories(file: &Path) -> Result<Vec<PathBuf>> {
-    // If `up` has generated the cluster file, the file is inside the data directory. Use that
-    // directory, whose name may differ from the cluster's name.
+    // A cluster file that `up` has generated is in the data directory, next to the supervisor's
+    // event log. Use that directory, whose name may differ from the cluster's name.
     if file.ends_with(local_cluster::FILE) && file.with_file_name("timeline.jsonl").exists() {
         return Ok(vec![file.with_file_name(".")]);
     }

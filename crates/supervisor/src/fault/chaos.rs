@@ -24,8 +24,8 @@ pub struct ChaosConfig {
     /// Maximum number of processes that are down at once.
     ///
     /// The default is the number of acceptor failures that the cluster tolerates, but at least 1.
-    /// The default never exceeds the sum of the chosen roles' limits. For example, it is 1 if only
-    /// proposers are killed and the cluster has two of them.
+    /// The default is lower if the roles in `kinds` can't lose that many processes in total. For
+    /// example, it is 1 if only proposers are killed and the cluster has two of them.
     pub at_once: Option<usize>,
     /// Whether more processes may be down than the cluster can tolerate.
     pub beyond_quorum: bool,

@@ -41,7 +41,8 @@ pub(crate) fn read_for_copy(original: &Path) -> Result<(Cluster, String)> {
     Ok((cluster, text))
 }
 
-/// Replaces the path `written` with `absolute`, in both kinds of TOML string.
+/// If the path `written` is relative, replaces it with `absolute` wherever it appears in `text` as
+/// a TOML string, in double or single quotes.
 fn replace_relative_path(text: &str, written: &Path, absolute: &Path) -> String {
     if written.is_absolute() {
         return text.into();

@@ -105,8 +105,9 @@ impl LocalCluster {
     /// Sets the disk faults that a node simulates, in a debug build. `faults` has the syntax of the
     /// journal's `DiskFaults`, such as `full` or `slow=20`.
     ///
-    /// A process enables fault injection only at its start. So call this once before starting the
-    /// process, even if `faults` is empty. Later calls then affect the running process.
+    /// This writes `faults` to a file. A process enables fault injection only if that file exists
+    /// at its start. So call this once before starting the process, even if `faults` is empty.
+    /// Later calls then affect the running process.
     ///
     /// # Errors
     /// If the configuration file can't be written.
@@ -130,8 +131,8 @@ impl LocalCluster {
         nodes.map(|node| self.program(node, &self.data_dir_of(node))).collect()
     }
 
-    /// The program that runs `node` with its data in `data_dir`, which a proposer doesn't use. If
-    /// the node isn't in the cluster file, the program's address is empty.
+    /// The program that runs `node` with its data in `data_dir`. A proposer has no data, so it
+    /// ignores `data_dir`. If the node isn't in the cluster file, the program's address is empty.
     ///
     /// # Panics
     /// If `node` is a client.

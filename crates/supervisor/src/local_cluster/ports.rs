@@ -15,8 +15,8 @@ use synod_protocol::cluster::tables;
 use synod_protocol::{Cluster, NodeId};
 
 /// The range from which ports are allocated. It is below Linux's ephemeral ports, from which the
-/// kernel picks source ports. A process that dials an ephemeral port without a listener may get the
-/// same port as its source, and end up connected to itself.
+/// kernel picks source ports. Suppose that a daemon has the ephemeral port 40000 and is down. A
+/// peer that dials it could be given 40000 as its source port, and would then connect to itself.
 const PORT_RANGE: Range<u16> = 12_000..32_000;
 /// How many random ranges are tried before a claim fails.
 const MAX_ATTEMPTS: usize = 100;
@@ -25,7 +25,8 @@ const MAX_ATTEMPTS: usize = 100;
 #[derive(Debug, Default)]
 pub struct Ports {
     locks: Vec<UdpSocket>,
-    /// The addresses that `relocate` has assigned. They override or supplement the cluster file.
+    /// The addresses that `relocate` has assigned. Each takes precedence over the node's address in
+    /// the cluster file, if the file lists the node.
     relocated: BTreeMap<NodeId, String>,
 }
 

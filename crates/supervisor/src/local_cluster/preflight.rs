@@ -154,7 +154,8 @@ fn listeners(cluster: &Cluster, only: Option<u16>) -> impl Iterator<Item = (Stri
 }
 
 /// The name and address of each daemon and gateway that listens on a non-loopback address. Gateways
-/// are left out if they have their own TLS certificates (`gateway_tls`).
+/// are left out if they have their own TLS certificates (`gateway_tls`). Their clients' connections
+/// are then encrypted, so they may listen on any address.
 fn remote_listeners(cluster: &Cluster) -> Vec<String> {
     let has_own_tls =
         |address| cluster.gateway_tls.is_some() && cluster.gateways.iter().any(|gateway| gateway == address);

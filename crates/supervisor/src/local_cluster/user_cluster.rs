@@ -1,5 +1,6 @@
-//! The user's default cluster. If `up` is run without a cluster file, it generates one for this
-//! cluster. Other commands find the cluster through [`synod_console::own`].
+//! The user's default cluster, which `synod-supervisor up` starts if it is given no cluster file.
+//! This module generates the missing file. Other commands find the cluster through
+//! [`synod_console::own`], an alias of `synod_console::local_cluster`.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

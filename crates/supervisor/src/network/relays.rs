@@ -7,8 +7,9 @@
 //! side. A client reaches all sides, unless `exec` has placed it on one side (see [`Guests`]).
 //!
 //! The torture test uses another design: it gives each process its own proxies to dial, and blocks
-//! the addresses in the roster. That doesn't suit a cluster that was formed earlier, or whose
-//! clients learn the addresses from the roster.
+//! the addresses in the roster. That requires forming the cluster with proxy addresses in its
+//! roster, so it doesn't work for an existing cluster. It would also lock out clients that learn
+//! the members' addresses from the roster.
 //!
 //! While a daemon is paused or starved of CPU, its callers keep closing their connections and
 //! reconnecting. The daemon doesn't close its end, so half-closed connections would pile up in the
@@ -168,7 +169,8 @@ impl Relay {
         }
     }
 
-    /// Copies bytes until either end has closed its connection.
+    /// Copies bytes in both directions, until the daemon closes its connection or a copy fails.
+    /// After the caller has finished sending, this continues for at most `DAEMON_TIMEOUT`.
     async fn copy_both_ways(&self, mut dialer: TcpStream, mut daemon: TcpStream) -> io::Result<()> {
         dialer.set_nodelay(true)?;
         daemon.set_nodelay(true)?;

@@ -120,7 +120,8 @@ fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
         }
     }
 
-    // The interface index, which only a link-local address has. Then `INET_DIAG_NOCOOKIE`.
+    // The interface index, which only a link-local address has. Then `INET_DIAG_NOCOOKIE`, which
+    // tells the kernel not to check the socket's cookie (its unique id).
     let interface = if let SocketAddr::V6(address) = local { address.scope_id() } else { 0 };
     request.extend(interface.to_ne_bytes());
     request.extend([u8::MAX; 8]);

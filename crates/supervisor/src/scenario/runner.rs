@@ -74,9 +74,9 @@ pub(super) async fn run_workload_under_chaos(
         println!("violation: {violation}");
     }
     let findings = findings(&finished.report, &verification, all_serve);
-    // Close the clients' sessions, so that the learners' state stops changing. An open session
-    // would expire later, which adds a command to the log. A failure to close does no harm, because
-    // the cluster is stopped next.
+    // Close the clients' sessions, so that the learners' state stops changing before the soak test
+    // compares the learners. An open session would expire later, which adds a command to the log. A
+    // failure to close does no harm, because the cluster is stopped soon afterwards.
     finished.close().await;
     findings
 }

@@ -4,8 +4,9 @@
 //! When a process is restarted depends on why it is down:
 //!
 //! - If it died by itself, it is restarted after its [`Backoff`].
-//! - If an injected fault has killed it, it stays down until [`Fleet::restart`]. The same applies
-//!   if it has left the cluster and then failed.
+//! - If an injected fault has killed it, it stays down until [`Fleet::restart`]. So does a process
+//!   that isn't a member of the cluster, once its exits show that another start is unlikely to
+//!   help.
 //! - If the user has killed it, it has a [`Hold`], and stays down until the user starts it.
 //!
 //! Only processes that were started here are signalled. If a server runs several roles, an
@@ -172,8 +173,8 @@ impl Fleet {
     }
 
     /// Sets or clears the user's hold on a process. This doesn't signal the process; the caller
-    /// does that. It also resets the process's `failure` and backoff, because the user may have
-    /// fixed the cause of its crashes.
+    /// does that. It also resets the process's `failure`, its backoff and any pending restart
+    /// delay, because the user may have fixed the cause of its crashes.
     pub(crate) fn set_hold(&mut self, node: NodeId, hold: Option<Hold>) {
         let Some(member) = self.members.get_mut(&self.servers.process_of(node)) else { return };
         member.hold = hold;
@@ -318,8 +319,9 @@ impl Fleet {
         self.start_due(Instant::now());
     }
 
-    /// Stops restarting a process that isn't a member of the cluster. This has an effect only once
-    /// the process's `failure` is set, so the caller must repeat the call until then.
+    /// Stops restarting a process that isn't a member of the cluster. Such a process may just be
+    /// waiting to be added, so this has no effect until the process's `failure` is set. The caller
+    /// must repeat the call until then.
     pub(super) fn retire(&mut self, node: NodeId) {
         let Some(member) = self.members.get_mut(&node).filter(|member| !member.kept_down) else { return };
         let Some(why) = member.failure.clone() else { return };

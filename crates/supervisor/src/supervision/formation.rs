@@ -21,7 +21,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Whether the acceptors' data comes from an old release of Synod that had no rosters. Such a
-/// cluster must be formed once more.
+/// cluster must be formed once more, because its acceptors don't vote until they have a roster.
 pub async fn predates_rosters(supervisor: &Supervisor) -> bool {
     let is_earlier = |state: &ClusterState| {
         state.statuses.values().find_map(|status| match status {

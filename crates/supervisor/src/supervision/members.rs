@@ -21,8 +21,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// healthy. A member's removal is still noticed promptly: the removed process exits, so the
 /// supervisor stops being idle, and the pause ends early.
 const IDLE_PAUSE: Duration = Duration::from_secs(9);
-/// Timeout for a member's reply. If the cluster has no quorum, each control command is delayed by
-/// this time.
+/// Timeout for a member's reply. Most control commands, such as `ps` and `kill`, request the
+/// members first. If the cluster has no quorum, they are delayed by this time.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Keeps the supervisor's list of members up to date.
@@ -73,8 +73,9 @@ impl MemberTracker {
         }
         self.id.set(Some(found.id));
 
-        // Remove the cluster's id from the list of members. The supervisor then accepts status
-        // replies from any cluster at these addresses, including one that is formed there later.
+        // `found.cluster` is tied to the id of the cluster that answered. Remove that restriction,
+        // so that the supervisor accepts status replies from any cluster at these addresses,
+        // including one that is formed there later.
         let mut members = ScopedCluster::any(&found.cluster).to_cluster();
         if members.members == known.members {
             let state = self.supervisor.state();

@@ -15,8 +15,9 @@ use super::supervisor::{ClusterState, Supervisor};
 use super::tolerance::Tolerance;
 use crate::local_cluster::LocalCluster;
 
-/// How long evidence of data loss must persist before it is reported. Also, the `ready` line is
-/// delayed by up to twice this time while some processes don't serve yet.
+/// This time has two uses. Evidence of data loss is reported only if it persists this long. And
+/// once the cluster serves, the `ready` line waits up to twice this long for the remaining
+/// processes.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// Whether the cluster answers client requests.
@@ -30,8 +31,8 @@ pub(super) fn is_serving(state: &ClusterState) -> bool {
 /// Prints the `ready` line when the cluster serves, and warns whenever members turn out to have
 /// lost data. Call this once the cluster is formed; it never returns.
 ///
-/// `synod` is how the printed example commands begin. It includes any flag that the `synod` client
-/// needs to find this cluster.
+/// The argument `synod` is the beginning of each printed example command: the client's name,
+/// followed by any flag that the client needs to find this cluster.
 pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String) {
     let ready = async {
         let serving = || supervisor.wait_for(|state| is_serving(state).then(|| state.down()));
@@ -115,7 +116,7 @@ impl Finding {
 }
 
 /// Advice for the user if some of the current `members` lack data. Returns `None` if the problem
-/// will resolve itself.
+/// will resolve itself, or if it is too early to tell whether the cluster was ever formed.
 fn advice(
     Finding { without_data: lost, was_formed }: &Finding,
     is_serving: bool,

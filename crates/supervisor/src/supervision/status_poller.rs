@@ -78,8 +78,9 @@ impl Reporter {
 }
 
 impl PollHandler for Reporter {
-    /// Polls repeatedly on the same connection, and returns only when a request fails. So a process
-    /// is reported as down only if it has failed to answer.
+    /// Polls repeatedly on the same connection, and returns only when a request fails. If this
+    /// returned after each poll, `StatusPoller` would also report a connection that closes between
+    /// two polls. But a process should count as down only if it has failed to answer.
     async fn poll(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
         loop {
             self.report(node, Some(connection.status().await?));

@@ -63,10 +63,11 @@ pub struct ClusterState {
     highest_ballot: Option<Ballot>,
     /// Number of elections, counted each time a leader with a higher ballot is seen.
     pub elections: u64,
-    /// Whether the supervisor may poll less often while the cluster is healthy. This is set only if
-    /// no task needs fresh statuses.
+    /// Whether the supervisor may poll less often while the cluster is healthy. `up` sets this.
+    /// Runs that inject random faults don't, because they need fresh statuses.
     may_idle: bool,
     /// Whether `members` was reported by the cluster, rather than just read from the cluster file.
+    /// Only then does the supervisor stop restarting failed processes that aren't in `members`.
     follows_members: bool,
     /// The members: those of the cluster file, until the cluster reports others.
     members: watch::Sender<Cluster>,
@@ -303,15 +304,15 @@ impl Supervisor {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes the supervisor poll only every two seconds whenever there is a leader and every
-    /// process serves. A process that exits is still noticed at once.
+    /// Makes the supervisor poll only every two seconds whenever there is a leader, every process
+    /// serves, and the network isn't partitioned. A process that exits is still noticed at once.
     pub fn idle_while_healthy(&self) {
         self.state().may_idle = true;
     }
 
-    /// Records that the user has killed or paused a process, or clears that mark; see
-    /// [`Fleet::set_hold`]. A marked process counts as down at once, without waiting for a poll to
-    /// fail.
+    /// Sets or clears a process's hold, which records that the user has killed or paused it; see
+    /// [`Fleet::set_hold`]. A member with a hold counts as down at once, without waiting for a poll
+    /// to fail.
     pub(crate) fn set_hold(&self, node: NodeId, hold: Option<Hold>) {
         let mut state = self.state();
         state.fleet.set_hold(node, hold);
@@ -384,7 +385,7 @@ impl Supervisor {
         self.wait_for(|state| state.fleet.pid(node).is_none().then_some(())).await;
     }
 
-    /// Restarts a process that was killed.
+    /// Restarts a process that was killed, unless the user has killed it with a control command.
     pub fn restart(&self, node: NodeId) {
         self.state().fleet.restart(node);
     }
@@ -442,8 +443,8 @@ impl Supervisor {
         self.wake.notify_one();
     }
 
-    /// Waits until the `ready:` line was printed, and the number of gateways that have begun to
-    /// listen is at least `gateways`.
+    /// Waits until the `ready:` line was printed, and enough gateways have begun to listen.
+    /// `gateways` is the required number.
     pub(crate) async fn wait_until_ready(&self, gateways: usize) {
         self.wait_for(|state| (state.is_ready && state.gateways.len() >= gateways).then_some(())).await;
     }

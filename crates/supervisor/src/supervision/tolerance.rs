@@ -15,7 +15,7 @@ use synod_protocol::{HealthReport, NodeId, QuorumSystem, Symptom, TroubleKind};
 
 use super::supervisor::{ClusterState, Supervisor};
 
-/// How long a learner may take to report its alarms.
+/// Timeout for a learner's health report, which contains its alarms.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An assessment of the cluster's fault tolerance. It is displayed as one sentence.
@@ -49,7 +49,8 @@ impl Tolerance {
         for node in nodes() {
             // A process may not have noticed the latest `cut` or `heal` yet, so its report about
             // unreachable peers can be outdated. Derive those peers from the partition instead. Of
-            // the report, keep only the `NoSpace` alarm.
+            // the report's alarms, keep only `NoSpace`, which means that the storage quota blocks
+            // writes.
             let report = reports.entry(node).or_default();
             report.troubles.retain(|trouble| trouble.kind == TroubleKind::NoSpace);
             report.symptoms =

@@ -2,8 +2,9 @@
 //! stay bounded (I14 in `specification.md`).
 //!
 //! The check runs after all clients have disconnected and all keys are deleted. Each process must
-//! then be within fixed limits on memory, disk, descriptors, threads and sessions. The limits don't
-//! depend on how long the test has run.
+//! then be within fixed limits on memory, disk space, files, descriptors and threads. The limits
+//! don't depend on how long the test has run. Also, no learner may have an open session, a waiting
+//! read, or a snapshot that it is still serving to a peer.
 
 use std::time::Duration;
 

@@ -9,7 +9,9 @@
 //! | upgrade | In one round, every process moves to this release and `synod admin upgrade` runs (`upgrade`). |
 //! | upgraded | Further faults start the earlier release again, which must not participate in the protocol (`outdated`). |
 //!
-//! The clients always use this release.
+//! The names in parentheses are submodules. If both releases support the same cluster version, the
+//! earlier release remains usable, so the last stage uses the faults of `switch` instead. The
+//! clients always use this release.
 
 mod outdated;
 mod switch;
@@ -57,8 +59,8 @@ const UPGRADE: FaultKind = ("all start this release, raise the cluster version",
     Box::new(Upgrade::new(targets.releases(), &targets.network, random_order(targets, random)))
 });
 
-/// The faults that are added after the upgrade. The first entry is always used in the round right
-/// after the upgrade.
+/// The faults that are added after the upgrade, if the earlier release doesn't support the new
+/// cluster version. The round right after the upgrade uses the first entry.
 const UPGRADED: &[FaultKind] = &[
     ("every process starts an outdated release", |targets, _| {
         Box::new(Outdated::new(targets, targets.daemons()))
@@ -126,7 +128,7 @@ impl UpgradeSchedule {
         }
     }
 
-    /// The round in which the upgrade happens, or `None` if the upgrade comes later than `round`.
+    /// The round of the upgrade, if that is `round` or an earlier one.
     pub(super) fn upgraded_by(&self, round: u64) -> Option<u64> {
         self.upgrade_round.filter(|upgrade| *upgrade <= round)
     }

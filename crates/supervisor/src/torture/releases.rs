@@ -108,8 +108,9 @@ impl BinDirs {
 pub(super) struct Releases {
     bin_dirs: BinDirs,
     supervisor: Supervisor,
-    /// The cluster file for `synod admin`. It has the roster's addresses, whereas each daemon's
-    /// file has the addresses of that daemon's proxies.
+    /// The cluster file for `synod admin`, which has the roster's addresses. Each daemon has a
+    /// different file, which routes its connections through the TCP proxies that inject network
+    /// faults.
     admin_file: PathBuf,
     /// A description of each test failure that the faults have detected.
     findings: Rc<RefCell<Vec<String>>>,
@@ -187,8 +188,8 @@ impl Releases {
         clauses
     }
 
-    /// Picks a random release for the next start of each process. This takes effect only if a fault
-    /// kills the process.
+    /// Picks a random release for the next start of each process. A running process isn't affected
+    /// until it restarts, for example after a fault has killed it.
     pub(super) fn draw_next_releases(&self, random: &mut StdRng) {
         for node in self.nodes() {
             self.set_next_release(node, if random.random() { Release::This } else { Release::Earlier });

@@ -128,8 +128,9 @@ impl Targets {
         self.partition_one_way(description, |from, to| is_affected(from, to) || is_affected(to, from))
     }
 
-    /// Picks a random half of all processes, and returns their nodes. The clients on one simulated
-    /// host count as one process.
+    /// Picks a random half of all processes, and returns their nodes. The workload's clients are
+    /// divided into groups that share their network links, as if on one host. Each group counts as
+    /// one process.
     pub(super) fn random_half(&self, random: &mut StdRng) -> Vec<NodeId> {
         let mut processes = self.network.parties().to_vec();
         processes.retain(|node| self.servers.process_of(*node) == *node);

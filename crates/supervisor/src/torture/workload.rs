@@ -1,6 +1,7 @@
-//! The workload of the torture test. Client sessions run on several simulated hosts. Each session
-//! has several *callers*, which are loops that send one put, delete or get at a time. Half of the
-//! sessions are repeatedly closed and reopened.
+//! The workload of the torture test. Client sessions run on several *simulated hosts*, each of
+//! which has its own network links to the cluster. Each session has several *callers*, which are
+//! loops that send one put, delete or get at a time. Half of the sessions are repeatedly closed and
+//! reopened.
 //!
 //! The test runs in *rounds*, with one fault each. The requests and replies of a round form its
 //! *history*, which is checked for linearizability. Callers don't pause between rounds, so a

@@ -113,10 +113,12 @@ async fn run(program: Program, cluster: Cluster, reached: Slot, ended: oneshot::
 /// Polls the process, and returns an error if it participates in the protocol. Otherwise this never
 /// returns.
 ///
-/// The process participates if it becomes the leader, or if it votes on or applies a slot beyond a
-/// limit. `reached` is a slot that the cluster had reached before the process started. The
-/// process's disk may already hold later slots, so the limit is the higher of `reached` and the
-/// first slot that the process reports.
+/// The process participates if it becomes the leader, or if it votes on or applies a new slot. A
+/// slot is new if it is higher than both of these:
+///
+/// - `reached`, a slot that the cluster had reached before the process started.
+/// - The slot in the process's first status reply. The process may have written slots beyond
+///   `reached` to its disk before it was killed.
 async fn detect_participation(cluster: &Cluster, node: NodeId, reached: Slot) -> Result<()> {
     let mut limit = None;
     loop {

@@ -53,8 +53,9 @@ impl Upgrade {
 
     /// Runs `synod admin upgrade`. Returns whether it succeeded, and its standard error.
     ///
-    /// The command connects to the addresses in the roster. The test normally blocks those, so that
-    /// no process can bypass a partition. They are unblocked while the command runs.
+    /// The test simulates partitions in proxies, and normally blocks the addresses in the roster,
+    /// so that no process can use them to bypass its proxies. The command connects to those
+    /// addresses, so they are unblocked while it runs.
     async fn admin_upgrade(&self) -> Result<(bool, String)> {
         self.network.set_admin_links_open(true);
         let ended = self.releases.admin(Release::This, "upgrade").await;
