@@ -101,10 +101,9 @@ impl Composition {
         }
     }
 
-    /// The cluster file, for connecting to the members of this server's own cluster. The server's
-    /// data determines which cluster that is. Connections that are made with this value refuse any
-    /// other cluster at the same addresses (rule S13: a process stays with the cluster of its
-    /// data).
+    /// The addresses of the cluster file, restricted to the cluster to which this server's data
+    /// belongs. A connection that is made with this value fails if another cluster answers at those
+    /// addresses (rule S13: a process stays with the cluster of its data).
     pub(crate) fn own_cluster(&self) -> &ScopedCluster {
         &self.own_cluster
     }
@@ -120,7 +119,8 @@ impl Composition {
             NodeId::Acceptor(_) => synod_acceptor::daemon::recover(setup, directory),
             NodeId::Learner(_) => Ok(synod_learner::daemon::open(setup, directory, engine)?),
             NodeId::Proposer(id) => {
-                // Each start gets a new random incarnation, so that no ballot is used twice (rule
+                // Each start gets a new random incarnation, which is part of the proposer's
+                // ballots. So no ballot is used twice, even if the proposer repeats a round (rule
                 // S5).
                 let proposer = Proposer::new(Config::new(id, synod_daemon::random_u64(), &setup.cluster));
                 Ok(setup.service(proposer, NothingToPersist))

@@ -142,8 +142,8 @@ pub fn run_like_etcd(
     })
 }
 
-/// Runs the state machine until it requests that the roles stop, and returns its reason. Returns
-/// `None` if `stop` completed first.
+/// Runs the state machine until it requests that the roles stop, and returns that request. A
+/// request to exit (`End::Stop`) is returned as an error. Returns `None` if `stop` completed first.
 async fn drive(machine: &mut Machine, server: Server<'_>, stop: &mut Stop) -> Result<Option<End>> {
     let began = Instant::now();
     let mut tasks = FuturesUnordered::new();
@@ -197,9 +197,9 @@ async fn record(server: Server<'_>, reason: Reason) -> Reason {
 
 /// Runs a task, and returns its event.
 ///
-/// A member in etcd mode repeats some tasks while it waits, and a volume may be mounted during that
-/// wait. If the data directory has changed when such a task ends, this function returns
-/// `Event::DirectoryChanged` instead of the task's event.
+/// While a member in etcd mode waits to join, to form a cluster or to replace its disk, it repeats
+/// one task. A volume may be mounted during that wait. If the data directory has changed when such
+/// a task ends, this function returns `Event::DirectoryChanged` instead of the task's event.
 async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
     let is_round_of_wait = matches!(task, Task::AskSeeds(None) | Task::Survey | Task::Examine);
     let result = run_task(server, task).await;
@@ -293,8 +293,8 @@ async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
         (Task::Settle(limit), Server::Flags(member)) => {
             let registry = &member.roles().registry;
             // On slow disks, the timeout is extended by the disk delay of four round trips to a
-            // quorum. A new leader may first have to be elected, and announce the last roster
-            // again.
+            // quorum. One wouldn't be enough, because a new leader may first have to be elected,
+            // and then send the last roster to the acceptors again.
             let settled = registry.within(limit, 4, Box::pin(registry.settled())).await;
             Event::Settled(settled.map(|_| registry.known()))
         }

@@ -144,7 +144,8 @@ impl FileServer {
     }
 
     /// Determines the progress of the cluster's formation. First waits until this server's roles
-    /// have read their data, because its learner may have the only evidence that a cluster exists.
+    /// have read their data. A learner that has applied a slot proves that a cluster exists, and
+    /// this server's learner may be the only such evidence.
     pub(crate) async fn survey(&self) -> Founding {
         self.server.roles().loaded().await;
         self.founder().survey().await
@@ -164,9 +165,10 @@ impl FileServer {
     /// Periodically compares the rosters of this server's roles. If they list different disks,
     /// makes the roles ask their peers for the current roster.
     ///
-    /// This is needed on a host that was replaced, where the acceptor must learn of its removal and
-    /// stop (rule M10). By itself, an acceptor asks for the roster only while no other role is
-    /// connected to it. But this server's own roles may stay connected, so it would never ask.
+    /// This is needed if another host has replaced this one. This server's acceptor must then learn
+    /// of its removal and stop (rule M10). By itself, an acceptor asks for the roster only while no
+    /// other role is connected to it. But this server's own roles may stay connected, so it would
+    /// never ask.
     async fn alert_acceptor(&self) -> Infallible {
         let roles = self.server.roles();
         loop {
@@ -211,7 +213,8 @@ impl FileServer {
         // roster must also meet one of these conditions:
         // - It is the same as the acceptor's address.
         // - It is on the acceptor's host. In addition, both the role and the acceptor have moved
-        //   from their addresses in the cluster file, or neither has.
+        //   from their addresses in the cluster file, or neither has. This excludes a role that
+        //   stayed in this server while the acceptor moved to another port of this host.
         let has_moved =
             |node: NodeId| self.plan.cluster.address(node) != addresses.get(&node).map(String::as_str);
         let is_with_acceptor = |node: NodeId, at: &String| {

@@ -57,7 +57,8 @@ pub(crate) struct Finding {
     /// The disk that was last set aside because it was corrupt.
     pub(crate) corrupt: Option<DiskId>,
     /// Whether the directory has changed since the previous examination. A replaced directory
-    /// always counts. A changed file counts only if the acceptor was `Silent` both times.
+    /// always counts. A running acceptor writes its own files, so a changed file counts only if the
+    /// acceptor was `Silent` at both examinations.
     pub(crate) has_changed: bool,
 }
 

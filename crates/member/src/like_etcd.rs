@@ -85,7 +85,8 @@ pub(crate) enum Origin {
     Load(Source, Option<Box<Home>>),
 }
 
-/// The facts that the state machine needs about a server that has started its first roles.
+/// The facts that the state machine needs about a server that has just started. In etcd mode, only
+/// the acceptor runs at that point. A server with a cluster file has started all its roles.
 #[derive(Debug, Default)]
 pub(crate) struct Started {
     /// The member's home directory. `None` for a server with a cluster file.
@@ -94,8 +95,9 @@ pub(crate) struct Started {
     pub(crate) needs_formation: bool,
     /// Whether the cluster must be loaded, from a snapshot or from the member's own old state.
     pub(crate) is_load: bool,
-    /// How long to listen for connections from an existing cluster. Every running peer would
-    /// connect within this time. `None` if peers can't connect to this server's URLs.
+    /// How long to listen for connections from an existing cluster, which would show that this
+    /// server's data is missing or outdated. Every running peer would connect within this time.
+    /// `None` if peers can't connect to this server's URLs.
     pub(crate) listening_time: Option<Duration>,
     /// How long to wait before automatically replacing the acceptor's lost disk. `None` if the
     /// setting `heal_after` is off, or if this server can't replace that disk.
@@ -149,8 +151,8 @@ impl<'a> Member<'a> {
     /// Whether the data directory has changed since the member chose how to start, for example
     /// because a volume was mounted.
     ///
-    /// If the roles haven't started yet, any content counts as a change. At that stage, only a
-    /// member that found the directory empty calls this function.
+    /// Before the roles have started, this function is called only by a member that found the
+    /// directory empty. So any content then counts as a change.
     pub(crate) async fn has_directory_changed(&self) -> bool {
         if self.directory.is_replaced() {
             return true;
@@ -266,8 +268,9 @@ impl<'a> Member<'a> {
     /// Creates the `Founder`, which carries out this member's part in forming a new cluster.
     ///
     /// Each initial member prepares only its own acceptor. The cluster therefore forms only if all
-    /// of them agree on the members, the token and the snapshot. The exception is a directory from
-    /// release 0.1.1, whose member prepares all acceptors, as a server with a cluster file does.
+    /// of them agree on the members, `--initial-cluster-token` and the snapshot. The exception is a
+    /// directory from release 0.1.1, whose member prepares all acceptors, as a server with a
+    /// cluster file does.
     pub(crate) fn founder(&self) -> Founder<'_> {
         let MemberRoles { cluster, settings, home: Home { record, is_legacy, .. }, .. } = self.roles();
         let mut founder = Founder { list: Some(&record.known.list), ..Founder::of_file(cluster, settings) };

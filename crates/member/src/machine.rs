@@ -20,12 +20,13 @@
 //! | `Serving` | Serves clients, and follows the member list. | `Explaining`, if it can't vote |
 //! | `Explaining` | Checks for a quorum, to choose its error's advice. | exit, or `Observing` |
 //!
-//! The server can also stop in any state, for a [`Reason`]. A server with a cluster file begins in
-//! `Starting`, because its operator has specified which roles it runs.
+//! The table shows the usual transitions. The server can also stop in any state, for a [`Reason`].
+//! A server with a cluster file begins in `Starting`, because its operator has specified its roles.
 //!
-//! With `heal_after`, a voter passes through `Healing` before `Serving`. If a member has lost its
-//! whole home, it would normally exit in `Joining` or `Forming`. With `heal_after`, it waits in
-//! that state instead, and then creates a new home under its old identity.
+//! With `heal_after`, a voter passes through `Healing` before `Serving`, if the other voters can
+//! replace its disk. If a member has lost its whole home, it would normally exit in `Joining` or
+//! `Forming`. With `heal_after`, it waits in that state instead, and then creates a new home under
+//! its old identity.
 //!
 //! A volume may be mounted while a server waits in `Joining`, `Forming` or `Healing`. The server
 //! therefore checks its directory at each retry, and starts again if the directory has changed.
@@ -61,8 +62,8 @@ pub use reason::Removed;
 use reason::{Loss, Others};
 use rejoin::Rejoin;
 
-/// How long a sole voter waits for its own acceptor before it serves. It needs the acceptor's
-/// roster to detect whether a peer that connects has a much newer one.
+/// How long a sole voter waits for its own acceptor's roster before it serves. It compares that
+/// roster with those of the peers that connect, to detect that its directory is outdated.
 const ACCEPTOR_WAIT: Duration = Duration::from_secs(5);
 /// How long a member stays up after it has found that the initial members disagree about the new
 /// cluster. This gives the other members time to find the disagreement too.
@@ -81,7 +82,7 @@ pub(crate) enum Event {
     Seed(String, Report),
     /// A task can't make further progress yet, for this reason.
     Blocked(Wait),
-    /// The first roles have started.
+    /// The roles have started. In etcd mode, only the acceptor runs at first.
     Started(Started),
     Surveyed(Founding),
     /// The result of [`Task::Count`].
@@ -132,7 +133,8 @@ pub(crate) enum Task {
     /// Asks the members of `--initial-cluster` for their cluster. The argument is this member's
     /// directory, or `None` for a member that joins without data.
     AskSeeds(Option<Box<Home>>),
-    /// Starts the first roles. The argument is `None` for a server with a cluster file.
+    /// Starts the roles, or only the acceptor in etcd mode. The argument is `None` for a server
+    /// with a cluster file.
     Start(Option<Origin>),
     /// Logs the initial members that don't answer promptly.
     CallRoll,
@@ -192,8 +194,8 @@ pub(crate) enum End {
 #[derive(Debug)]
 enum State {
     Observing,
-    /// The member has no data, but may find itself listed as a voter. It then waits for a quorum to
-    /// confirm that list. The field is the time at which this wait began.
+    /// The member has no data. If a member list without a quorum shows it as a voter, it waits for
+    /// a quorum to confirm that list. The field is the time at which this wait began.
     Joining(Option<Duration>),
     Checking(Box<Home>),
     Starting,
@@ -489,8 +491,8 @@ impl Machine {
         }
 
         // Add this task last, so that the other tasks start their roles before it runs. Otherwise,
-        // a role that has already stopped would be reported as the last running role, which would
-        // stop the whole server.
+        // an acceptor that has already stopped could be the only role started so far. It would be
+        // reported as the last running role, which would stop the whole server.
         actions.push(Action::Do(Task::AwaitRoleStop));
         actions
     }
@@ -688,8 +690,9 @@ impl Machine {
         }
 
         // The acceptor was removed, perhaps because another host replaces this one. The new host's
-        // proposer and learner would keep the old IDs, so no roster would tell the old ones to
-        // stop. The server therefore watches for its replacement, and then stops by itself.
+        // proposer and learner would reuse the IDs of this server's. Those IDs would stay in the
+        // roster, so this server's two roles would never see a removal. The server therefore
+        // watches for its replacement, and then stops by itself.
         if self.intent.is_none() && is_acceptor && halt.cause == HaltCause::Removed && !is_last {
             return tasks([Task::AwaitReplacement, Task::AwaitRoleStop]);
         }

@@ -8,8 +8,8 @@ use synod_operator::text::excerpt;
 pub use synod_protocol::cluster::parse_duration as duration;
 
 /// Parses an interval. It is either a duration in Go's syntax, such as `5s`, or a number of
-/// nanoseconds, as in etcd's config file. As in etcd, 0 means ten minutes, and the minimum is 0.1
-/// s.
+/// nanoseconds, as in etcd's config file. As in etcd, 0 means ten minutes, and any other interval
+/// is at least 100 ms.
 ///
 /// # Errors
 /// If the text is in neither form.

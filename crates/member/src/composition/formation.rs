@@ -1,6 +1,7 @@
 //! Automatic bootstrap: one server's part in forming a new cluster, with the same steps as
-//! `synod admin form`. Each empty acceptor is first *prepared*: it records the formation, but
-//! doesn't vote yet. When all are prepared, they are *opened*, and the cluster exists.
+//! `synod admin form`. Each empty acceptor is first *prepared*, which is unrelated to Paxos's
+//! Prepare: it records the formation, but doesn't vote yet. When all are prepared, they are
+//! *opened*, and the cluster exists.
 //!
 //! The server forms a cluster only after checking that none exists. If one does exist, an empty
 //! acceptor may be a member that has lost its votes. Such an acceptor must not count towards a
@@ -49,11 +50,13 @@ pub(crate) struct Founder<'a> {
     pub(crate) list: Option<&'a MemberList>,
 }
 
-/// Whether the servers formed the cluster `own` automatically, by [`Founder::of_file`].
+/// Whether the cluster `own` was formed automatically by its servers ([`Founder::of_file`]), rather
+/// than by an operator.
 ///
-/// The ID of such a cluster is derived from its name and its first roster, so this function
-/// recomputes the ID and compares it. It tries two candidates for the first roster: the current
-/// roster, and a roster built from the cluster `file`, which may still list the initial members.
+/// The ID of such a cluster is derived from its name and the roster with which it was formed, so
+/// this function recomputes the ID and compares it. Membership changes may have replaced that first
+/// roster. So two candidates are tried: the current roster, and a roster built from the cluster
+/// `file`, which may still list the initial members.
 pub(crate) fn is_unattended(file: &Cluster, own: &Profile) -> bool {
     let mut disks = own.rosters.now.disks.clone();
     disks.retain(|id, _| file.acceptors.contains_key(id));

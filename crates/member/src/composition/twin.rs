@@ -85,8 +85,9 @@ impl Calls<'_> {
     pub(crate) async fn until_claimed(mut self) -> Claim {
         loop {
             let (hello, introduction) = self.next().await;
-            // An older release sends no introduction, which has the cluster's name and roster.
-            // Nothing can then rule out a twin, so such a connection always counts as a claim.
+            // The introduction has the name and the roster of the peer's cluster. An older release
+            // doesn't send one. Nothing can then rule out a twin, so such a connection always
+            // counts as a claim.
             let is_listed = introduction.as_ref().is_none_or(|it| it.lists_receiver);
             let own_layout = Layout::of(self.server.own_cluster().nodes());
             let has_other_members = introduction.as_ref().is_none_or(|it| !it.layout.is_within(&own_layout));
@@ -106,8 +107,9 @@ impl Calls<'_> {
     /// member that isn't a sole voter.
     ///
     /// For example, suppose that a sole voter has roster 3. A peer with roster 4 proves nothing,
-    /// because the member may have voted for roster 4 without learning the result. But roster 5
-    /// can't take effect without this member, so a peer with roster 5 proves that data was lost.
+    /// because the member may have voted for roster 4 without learning the result. But a quorum of
+    /// roster 4 still needs this member, so roster 5 can't take effect unless this member knows
+    /// roster 4. A peer with roster 5 therefore proves that the directory has lost data.
     pub(crate) async fn until_forgotten(mut self, registry: &Registry) {
         loop {
             let (hello, _) = self.next().await;
@@ -130,9 +132,9 @@ impl Calls<'_> {
         }
     }
 
-    /// Waits until an inbound connection shows that this server's cluster is a twin. Only a cluster
-    /// that was formed automatically, with an empty store, can be a twin. `is_unattended` tests for
-    /// that.
+    /// Waits until an inbound connection shows that this server's cluster is a twin. A cluster can
+    /// be a twin only if its servers formed it automatically, and it started without data.
+    /// `is_unattended` tests for that.
     pub(crate) async fn until_twin(mut self, is_unattended: impl Fn(&Profile) -> bool) -> Twin {
         loop {
             let (_, Some(introduction)) = self.next().await else { continue };

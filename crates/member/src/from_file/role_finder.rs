@@ -140,8 +140,8 @@ impl RoleFinder {
     }
 
     /// The roles that evidently belong to this server, although their host names don't resolve. The
-    /// evidence is that the role's directory exists here, or that its host name is the name of this
-    /// machine or of its gateway.
+    /// evidence is that the role's directory exists here, or that the role has the same host name
+    /// as this machine or as this server's gateway.
     ///
     /// These roles make the server unhealthy. Other unresolved roles don't, because they may belong
     /// to a peer that is down.

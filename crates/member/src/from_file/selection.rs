@@ -150,8 +150,8 @@ fn listed_gateway<'a>(
     }
 
     // Otherwise, use an entry that resolves to this host, unless it has the host name of a member.
-    // An address that exists on every host, such as 0.0.0.0, is used only by servers that run a
-    // learner.
+    // An address such as 0.0.0.0 or 127.0.0.1 resolves to every host, and so singles out none. Such
+    // an entry is used only by servers that run a learner.
     let is_on_every_host = |address: &str| {
         synod_protocol::cluster::is_loopback(address) || ["0.0.0.0", "::"].contains(&host(address))
     };

@@ -4,8 +4,9 @@
 //!
 //! - `a1/replaces`: the marker file, which contains the ID of the lost disk.
 //! - `a1.corrupt-TIME-DISK`: the corrupt directory of the disk with the ID `DISK`.
-//! - `a1.unused-TIME-DISK`: a directory that was created to replace `DISK`. It was given up,
-//!   because other membership changes took effect first.
+//! - `a1.unused-TIME-DISK`: the new directory of a replacement that was given up. Its acceptor had
+//!   stopped, because it found a newer roster without its disk. `DISK` is the disk that the roster
+//!   listed when the directory was renamed.
 //!
 //! `TIME` is the time of the renaming, in Unix seconds.
 

@@ -2,7 +2,8 @@
 //!
 //! The operator's certificate files aren't copied. A certificate directory only has their paths, so
 //! the files are reloaded when they change. If a TLS flag can't be enforced, the member refuses to
-//! start.
+//! start. The exception is a cluster's only voting member with unusable flags for peer TLS, which
+//! may start, but accepts no peers.
 
 use std::env;
 use std::fs::{self, File};
@@ -65,8 +66,8 @@ pub(super) enum PeerSecurity {
     /// can connect.
     Private,
     /// TLS that accepts a certificate from any CA, as etcd's `--peer-auto-tls` does. The string is
-    /// the cluster token. This member derives its CA's key from that token, because members of
-    /// release 0.1.2 accept only that CA.
+    /// `--initial-cluster-token`. This member derives its own CA's key from that token. Members of
+    /// release 0.1.2 derive the same key, and accept certificates only from that CA.
     FromToken(String),
     /// TLS with the operator's certificates. Without `--peer-trusted-ca-file`, this member verifies
     /// the peers that it connects to, but not the peers that connect to it.

@@ -115,8 +115,8 @@ fn assume_several_members(config: &MemberConfig, member: &Path, why: &anyhow::Er
     if let [own] = &list.members[..]
         && !config.forces_new_cluster()
     {
-        // Invent a peer with the same scheme and host, at port 1. On another host, the peer could
-        // add a requirement, such as TLS, that this member's own URL doesn't have.
+        // Invent a peer with the same scheme and host, at port 1. A peer on another host could make
+        // the check fail needlessly, because connections between hosts may require TLS.
         let url = &own.peer_urls[0];
         let peer_urls = vec![format!("{}1", url.trim_end_matches(|it: char| it.is_ascii_digit()))];
         let peer = Entry { id: !own.id, name: format!("{}'s peer", own.name), peer_urls, ..Entry::default() };

@@ -174,8 +174,8 @@ fn warning_of_ignored(
 ) -> Option<String> {
     others.retain(|name| match name.as_str() {
         "SYNOD_ENGINE" | "SYNOD_LOG" | "SYNOD_LOG_FORMAT" => false,
-        // The value `true` is listed if a flag has overridden it. Other values aren't listed: they
-        // either mean false, or get a separate warning in `flag_sources`.
+        // Warn of the value `true` if a flag has overridden it. Other values either mean false, or
+        // get a separate warning in `flag_sources`.
         "SYNOD_INSECURE" => variables[name] == "true" && !flags.insecure.is_on(),
         _ => true,
     });

@@ -122,18 +122,21 @@ impl Intent {
         !is_legacy && !record.known.list.at(&self.peer_urls).any(|member| member.number == record.number)
     }
 
-    /// Whether the member should start again and apply `--force-new-cluster`, if its acceptor turns
-    /// out to be unable to vote. This concerns only a single-member cluster. There are no other
-    /// members to drop there, so the flag otherwise has no effect.
+    /// Whether `--force-new-cluster` is set, but takes effect only if the acceptor can't vote.
+    ///
+    /// That is the case in a single-member cluster, where the flag has no other members to drop.
+    /// The member first starts normally. If its acceptor turns out to be unable to vote, the member
+    /// sets `has_lost_vote`, starts again, and applies the flag.
     pub(crate) fn forces_without_vote(&self, home: &Home) -> bool {
         self.forces && !self.has_lost_vote && home.is_formed() && home.record.known.list.members.len() == 1
     }
 
     /// Whether `--force-new-cluster` takes effect for `home`.
     ///
-    /// If there are other members, the flag takes effect only at the first start that has it. The
-    /// flag often stays in a service's unit file, and must not drop members that were added later.
-    /// If there are no other members, it takes effect only if the acceptor can't vote.
+    /// If there are other members, the flag takes effect only if the previous start didn't have it.
+    /// The flag often stays in a service's unit file, and must not drop members that were added
+    /// later. The same applies to an outdated home, whose cluster has members that the home doesn't
+    /// list. If there are no other members, the flag takes effect only if the acceptor can't vote.
     fn forces_from(&self, home: &Home) -> bool {
         let record = &home.record;
         let has_others = record.known.list.members.len() > 1 || record.stage == Stage::Outdated;

@@ -32,9 +32,10 @@ use super::files::{make_directory, rename};
 use super::home::{CLUSTER_FILE, GUARD_FILE, Home, RECORD_FILE, Record, without_record};
 use super::legacy::{self, FORMING_FILE};
 
-/// The files in a home, apart from its roles' directories. They are moved in this order. The
-/// cluster file must be last, because a home of release 0.1.1 is recognized by that file. After an
-/// interrupted move, the home is thus still recognized, and the move is repeated.
+/// The files in a home, apart from its roles' directories. If a home is set aside file by file,
+/// they are moved in this order. The cluster file must be last, because a home of release 0.1.1 is
+/// recognized by that file. After an interrupted move, the home is thus still recognized, and the
+/// move is repeated.
 const OWN_FILES: [&str; 8] = [
     CLIENT_TLS_DIR,
     PEER_TLS_DIR,
@@ -176,8 +177,8 @@ impl DataDirectory {
     /// Removes a home in which no role has run, so that a refused start leaves nothing behind.
     pub(crate) fn remove_if_unused(&self, home: &Path) {
         if roles_in(home).is_empty() {
-            // Errors are expected, and are ignored. A file may be absent, `GUARD_FILE` may be a
-            // directory of etcd's, and a home that contains other files must stay.
+            // Errors are expected, and are ignored. A file may be absent, the name `GUARD_FILE` may
+            // belong to etcd's `snap` directory, and a home that contains other files must stay.
             for file in OWN_FILES.map(|name| home.join(name)) {
                 let _ = fs::remove_file(&file).or_else(|_| fs::remove_dir_all(&file));
             }

@@ -83,8 +83,8 @@ fn has_files(directory: &Path) -> bool {
     }
 }
 
-/// The directory with the WAL. `flag` is the value of `--wal-dir`. It is used only if that
-/// directory exists, and `member/wal` has no files.
+/// The directory with the WAL, which is normally `member/wal`. `flag` is the value of `--wal-dir`.
+/// That directory is used instead if it exists and `member/wal` has no files.
 fn wal_directory(member: &Path, flag: Option<&str>) -> PathBuf {
     let usual = member.join("wal");
     flag.map(PathBuf::from).filter(|wal| wal.exists() && !has_files(&usual)).unwrap_or(usual)

@@ -2,13 +2,16 @@
 //! variables or the config file.
 //!
 //! The [table](super::flag_table) specifies how each known flag is treated. An unknown flag is
-//! ignored with a warning, unless that would be dangerous. The member refuses to start if the
-//! unknown flag:
+//! ignored with a warning, unless that would be dangerous. The member refuses to start if an
+//! unknown flag isn't false or empty, and:
 //!
 //! - seems to concern security. The exception is an obsolete setting whose protection the other
 //!   settings already give.
 //! - misspells a flag such as `--initial-cluster`, without which this member would form a separate
 //!   cluster.
+//! - misspells `--check-config`, or a flag that the table refuses.
+//!
+//! An unknown `ETCD_*` variable never prevents the start.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -61,7 +64,8 @@ pub(super) struct FlagTexts(BTreeMap<String, Setting>);
 
 impl FlagTexts {
     /// Reads all sources. Arguments override environment variables. As in etcd, a config file
-    /// replaces both. Also returns the warnings about settings that are ignored.
+    /// replaces both, except for `OWN_FLAGS`. Also returns the warnings about settings that are
+    /// ignored.
     pub(super) fn read(
         arguments: &[String],
         variables: impl Iterator<Item = (String, String)>,
@@ -387,8 +391,8 @@ fn check_unknown(name: &str, Setting { text, written, .. }: &Setting) -> Result<
 fn is_security_flag(name: &str, value: &str) -> bool {
     match (name, value) {
         ("tls-min-version", "TLS1.2") | ("tls-max-version", "TLS1.3") | ("auth-token", "simple") => false,
-        // These flags restrict no client, despite their names. The last two specify the certificate
-        // that etcd presents when it connects to itself.
+        // These flags restrict no client, despite their names. `client-cert-file` and
+        // `client-key-file` specify the certificate that etcd presents when it connects to itself.
         ("self-signed-cert-validity" | "client-cert-file" | "client-key-file", _) => false,
         _ => !is_off(value) && has_security_word(name),
     }

@@ -4,18 +4,32 @@
 //! In this file, a *caller* is the process that connects. A member's
 //! [key](synod_protocol::member_key) is a secret in its data directory. This member *confirms* a
 //! caller's key by asking the key's owner for the key's digest, at the owner's URL in the member
-//! list. A caller's access depends on what it presents:
+//! list.
 //!
-//! - A caller with a member's certificate or key gets full access, until that member is removed.
-//! - If no trusted CA is configured, a caller may claim to be a member's acceptor, proposer or
-//!   learner. It gets the access of that role. Such a claim can be forged.
+//! With a trusted CA for peers, the gate sees only callers whose certificates were accepted:
+//!
+//! - A certificate that names a member's host gives full access, until that member is removed.
+//! - A certificate that needn't name a member's host gives full access too, which the gate never
+//!   revokes. For example, `--peer-skip-client-san-verification` allows such certificates.
+//!
+//! Without such a CA, a caller's access depends on what it presents:
+//!
+//! - A caller with a member's key gets full access, until that member is removed.
+//! - A caller may claim to be a member's acceptor or learner, or any proposer, even one that isn't
+//!   in the member list. It gets the access of that role. Such a claim can be forged.
 //! - Any other caller is an *outsider*. An outsider gets full access if it could also use a client
 //!   port with neither a certificate nor authentication. Otherwise, it is refused.
 //! - Only a quorum can confirm that authentication is disabled. If no quorum answers, an outsider
-//!   that could reach such a client port is treated as an unauthenticated client.
+//!   that could reach such a client port is treated as an unauthenticated client. (`reason_for` has
+//!   a special rule for an outsider whose key can't be checked.)
 //!
-//! Members of earlier releases have no keys, and a cluster may include them until its version is
-//! raised to 5. Until then, a cluster with several members admits every caller.
+//! Also without such a CA, a cluster with several members admits every caller during two periods:
+//!
+//! - While the cluster is being formed, because its initial members must query each other.
+//! - Until the cluster version is raised to 5. The cluster may include members of earlier releases
+//!   until then, and those have no keys.
+//!
+//! The gate never restricts a caller within this process, or one that has this member's own key.
 //!
 //! Open connections are reviewed once a second, and are closed if their access isn't justified any
 //! more.
@@ -50,8 +64,9 @@ use crate::wait::ACCEPTOR_TIMEOUT;
 
 /// Time between two reviews of the open connections.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an outsider's handshake waits for a quorum to say whether authentication is enabled.
-/// This is short, because `synod status` must be able to connect when there is no quorum.
+/// An outsider's handshake waits for a quorum to say whether authentication is enabled. It waits
+/// for this time, plus the delay that slow disks add to a quorum's reply. The time is short,
+/// because `synod status` must be able to connect when there is no quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(300);
 
 const HAS_NO_KEY: &str =
@@ -147,9 +162,9 @@ impl PeerGate {
     /// Whether this member can be reached at `address`, which is its address in the member list.
     ///
     /// Behind a NAT, a member may be unable to connect to its own address, so it also asks the
-    /// other voters to try. A voter of an earlier release answers without trying. That answer
-    /// counts as success only if `is_advertised`, which means that this member's flags have
-    /// `address` too.
+    /// other voters to try. A voter of an earlier release answers without trying, which proves
+    /// nothing. Such an answer counts as success only if `is_advertised` is set, which means that
+    /// this member's flags advertise `address` too.
     pub(super) async fn answers_at(&self, address: &str, is_advertised: bool) -> bool {
         let number = self.home.record.number;
         let expected = &Some((address.to_string(), self.own_digest()));
@@ -197,9 +212,9 @@ impl PeerGate {
         verified
     }
 
-    /// Confirms each key as soon as a member's role has presented it. Confirming it on first use
-    /// could be too late, because a key can be confirmed only while its owner's listed URL is
-    /// correct.
+    /// Confirms each key as soon as a member's role has presented it. Waiting until the key is
+    /// needed could be too late, because a key can be confirmed only while its owner's listed URL
+    /// is correct.
     pub(super) async fn confirm_shown_keys(&self) -> Infallible {
         loop {
             self.has_shown_keys.notified().await;
@@ -252,9 +267,9 @@ impl PeerGate {
             && version.map_or(self.home.is_legacy, |it| it < ClusterVersion::V5)
     }
 
-    /// Whether the cluster is still being formed. Outsiders are admitted during that time, because
-    /// the other initial members must be able to query this member. Only its empty acceptor is
-    /// running.
+    /// Whether a cluster with several members is still being formed. Outsiders are admitted during
+    /// that time, because the other initial members must be able to query this member. This member
+    /// runs only its acceptor then, and that acceptor has no votes yet.
     fn is_forming(&self) -> bool {
         let known = self.registry.known();
         let is_bound = self.cluster.scope().affiliation().is_some_and(|own| own.id().is_some());
@@ -318,13 +333,14 @@ impl PeerGate {
 
         let access = self.access_of_outsider(caller).await;
         // If the key couldn't be checked, the caller may be a member's gateway. Refuse it for now,
-        // so that it retries. With reduced access, it would go on to serve its users with that
-        // access.
+        // so that it retries. If it were admitted with reduced access, it would keep the
+        // connection, and its users would get only that access.
         if confirmed.is_err() && access != Access::Full {
-            // Exception: a non-voting member that finds no quorum admits the caller. All members
-            // that it knows may have left, so the caller may be a new member that wants to promote
-            // it. This does no harm. No gateway depends on a non-voter. And full access is granted
-            // only to the acceptor, which stays empty until it is prepared for the promotion.
+            // Exception: this member doesn't vote, and has found no quorum. All members that it
+            // knows may have left, so the caller may be a newer member that wants to promote this
+            // one. Admitting the caller does no harm, because no gateway depends on a non-voter.
+            // The caller gets full access only to the acceptor, which is empty until the promotion
+            // begins.
             if access == Access::Anonymous && self.registry.own().is_some_and(|own| !own.is_admitted) {
                 return Some(Reason::Outsider(if let NodeId::Acceptor(_) = to {
                     Access::Full

@@ -61,14 +61,16 @@ pub(crate) struct Record {
     pub(crate) sources: Vec<ClusterId>,
     #[serde(flatten)]
     pub(crate) stage: Stage,
-    /// The highest slot that this member may have served to clients while its own disks didn't have
-    /// that slot yet. If `--force-new-cluster` recovers fewer slots, it warns that writes are lost.
+    /// The highest slot whose writes this member may have shown to clients while its own disks
+    /// didn't have that slot yet. If `--force-new-cluster` recovers fewer slots, it warns that
+    /// writes are lost.
     pub(crate) served: Slot,
     /// Whether the last start had `--force-new-cluster`. This keeps a flag that stays set from
     /// dropping the other members a second time.
     pub(crate) was_forced: bool,
-    /// The last value of `--quota-backend-bytes` that this member has handled. If the flag has a
-    /// different value at a start, the member sets the cluster's quota to that value.
+    /// The value of `--quota-backend-bytes` that this member last applied to the cluster, or that
+    /// it had when it joined. If the flag has a different value at a start, the member sets the
+    /// cluster's quota to that value.
     pub(crate) quota_bytes: u64,
     /// The digests of the secret keys with which the other members authenticate, by member number.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -236,7 +238,8 @@ pub(crate) struct Home {
     /// Whether the directory was created by release 0.1.1.
     pub(crate) is_legacy: bool,
     /// The address at which programs on this host reach the member, if it is the cluster's only
-    /// voter. Such a member's advertised URL may not work, because no peer needs it.
+    /// voter. No peer has to connect to such a member, so its advertised URL isn't required to
+    /// work.
     pub(crate) local_address: Option<String>,
 }
 

@@ -92,7 +92,8 @@ impl Seeds {
 }
 
 /// Updates a non-voting member's list from the seeds. A non-voter isn't notified of membership
-/// changes, so all members in its saved list may have left, and can't be asked.
+/// changes. Its saved list may therefore be so old that all voters in it have left, and can't be
+/// asked for the current list.
 pub(super) async fn update_list(config: &MemberConfig, home: &mut Home) {
     let Record { known, number, .. } = home.record.clone();
     if !home.record.own().is_admitted
@@ -110,8 +111,9 @@ pub(super) async fn update_list(config: &MemberConfig, home: &mut Home) {
 /// Queries `members` concurrently. Returns the address of the first that answers, and the cluster
 /// that it reports.
 ///
-/// An answer whose member list fails the test `expected` is held back briefly, so that a better
-/// answer can win. It may come from an unrelated cluster that has taken a dead member's address.
+/// An answer whose member list fails the test `expected` may come from an unrelated cluster that
+/// has taken a dead member's address. Such an answer is held back briefly, so that a better answer
+/// can win.
 pub(super) async fn first_report(
     file: &Cluster,
     members: &[Entry],

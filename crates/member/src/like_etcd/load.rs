@@ -114,9 +114,12 @@ async fn wait_until_unlocked(directory: &Path) {
 
 /// The members of a restored cluster, and this member's number.
 ///
-/// As in etcd, the members are those that `etcdutl` wrote. But if `etcdutl` ran without member
-/// flags, it wrote only its default member. A new cluster then uses `--initial-cluster` instead, if
-/// that lists several members.
+/// As in etcd, the members are those that `etcdutl` wrote. There are two exceptions:
+///
+/// - With `--force-new-cluster`, only this member is kept.
+/// - If `etcdutl` ran without member flags, it wrote only its default member. The members then come
+///   from `--initial-cluster`, if that lists several and `--initial-cluster-state` isn't
+///   `existing`.
 pub(super) fn restored_members(
     config: &MemberConfig,
     restored: &RestoredMember,
@@ -197,9 +200,9 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
     }
 
     let mut predecessors = rescue.predecessors().clone();
-    // Record the old cluster as a predecessor, so that its members recognize the new cluster and
-    // stop. They could also recognize it by the ID of the new acceptor's disk, but that disk may be
-    // replaced one day.
+    // The members of the old cluster must recognize the new cluster, and stop. The ID of the new
+    // acceptor's disk contains a checksum of the old cluster's ID for that purpose, but that disk
+    // may be replaced one day. So also record the old cluster as a predecessor.
     old.record.known.cluster.inspect(|old| predecessors.push(DiskId::succeeding(*old, 0)));
     make_directory(path)?;
     rescue.save(&path.join(RESCUE_FILE))?;

@@ -50,9 +50,9 @@ impl OwnRoles<'_> {
         (!has_all).then(|| format!("its disks catch up with slot {slot}"))
     }
 
-    /// Returns the last slot that the learner knows to be chosen, if this member's disks have no
-    /// trace of it. That is the case if both the learner's checkpoint and the acceptor's votes end
-    /// earlier.
+    /// Returns the last slot that the learner knows to be chosen, if that slot isn't recorded on
+    /// this member's disks. That is the case if both the learner's checkpoint and the acceptor's
+    /// votes end earlier.
     ///
     /// The member saves this slot, because a recovery from its disks couldn't otherwise tell that
     /// the end of the log is missing. A recovery can detect any other gap by itself.

@@ -1,6 +1,7 @@
 //! Implements etcd's `--quota-backend-bytes`. In etcd, each member enforces its own flag, but in
 //! Synod the whole cluster shares one storage quota. Each member therefore publishes its flag in
-//! the member list. This module sets the quota when all voting members specify the same value.
+//! the member list. This module sets the quota when all voting members specify the same value. A
+//! member that starts with a changed flag also sets the quota by itself, in `serving`.
 
 use std::collections::BTreeSet;
 

@@ -153,8 +153,8 @@ impl MemberRoles {
     pub(crate) fn start_role<Id: Into<NodeId>>(&self, kind: fn(u16) -> Id) {
         let node = kind(self.home.record.number).into();
         if lock(&self.started).insert(node) {
-            // Pass the newest member list to the server first. A starting role may have an outdated
-            // roster, and uses the acceptors in that list to find the current one.
+            // Pass the newest member list to the `RoleSet` first. A starting role may have an
+            // outdated roster, and uses the acceptors in that list to find the current one.
             self.admit_hosts();
             self.server.start(node, self.home.directory_of(node));
         }
@@ -171,8 +171,8 @@ impl MemberRoles {
         self.admit_hosts();
     }
 
-    /// Passes the newest member list to the server, which accepts a peer certificate only if it
-    /// names a member's host. The list includes non-voters.
+    /// Passes the newest member list, including non-voters, to the `RoleSet`. With the operator's
+    /// certificates, its ports check each peer's certificate against the hosts in that list.
     fn admit_hosts(&self) {
         let mut list = self.registry.list();
         for member in &mut list.members {
@@ -309,9 +309,10 @@ impl MemberRoles {
         };
 
         match others {
-            // The others run a cluster without this member's disk. If no quorum confirms that
-            // cluster's list, the member's error advises a disaster recovery. To avoid that advice
-            // when it isn't needed, wait long enough for an election on slow disks.
+            // The others run a cluster without this member's disk, so this member may have to exit.
+            // If no quorum confirms that cluster's member list, the error message advises a
+            // disaster recovery. To avoid that advice when it isn't needed, wait long enough for an
+            // election on slow disks.
             Some(members) => {
                 let own_urls = &self.home.record.own().peer_urls;
                 Founding::Without(settle(cluster, &members, own_urls, QUORUM_WAIT).await)
@@ -323,8 +324,8 @@ impl MemberRoles {
     /// Looks for a running cluster at the initial members' URLs. Returns it if it lists a voter at
     /// this member's URL.
     ///
-    /// Unlike the other queries in `survey`, this one addresses members only by URL. So it also
-    /// works if the initial members were replaced by members with other numbers.
+    /// The other queries in `survey` address a role by its ID, such as a2. This one uses only URLs.
+    /// So it also works if the initial members were replaced by members with other IDs.
     async fn cluster_of_replacements(&self) -> Option<Members> {
         let record = &self.home.record;
         let has_own = |list: &MemberList| list.at(&record.own().peer_urls).any(|own| own.is_admitted);

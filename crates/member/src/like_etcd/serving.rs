@@ -1,9 +1,13 @@
 //! The last phase of a start in etcd mode. The member takes these steps, and retries each until it
 //! succeeds:
 //!
-//! 1. If it has just joined, it asks to be *admitted*, which makes it a voting member.
+//! 1. If it has just joined, and wasn't added with `--learner`, it asks to be *admitted*, which
+//!    makes it a voting member.
 //! 2. It waits until it is healthy and has caught up.
 //! 3. It opens its client ports, and *publishes* their URLs in the member list.
+//!
+//! If step 2 takes longer than `LEADER_WAIT`, the ports open anyway. The member still reports
+//! readiness only after step 2.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,8 +31,9 @@ use crate::member_list::{
 };
 use crate::wait::{Wait, Waiting};
 
-/// How long the client ports stay closed at most, while the member waits for a leader. They are
-/// kept closed because many programs regard an open port as a sign of readiness.
+/// The longest time for which the client ports stay closed while the member waits for a leader, and
+/// for its own roles to catch up. They are kept closed because many programs regard an open port as
+/// a sign of readiness.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 
 /// Warns about flags that can't take effect with the data in the member's directory `home`.

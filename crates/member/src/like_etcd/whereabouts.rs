@@ -11,9 +11,10 @@
 //!   earlier, while the member's listed URL was still correct.
 //! - They have been without a quorum for a while.
 //!
-//! The usual check that a disk hasn't lost votes (rule S12) applies too. But a copy of a stopped
-//! member's directory has both the key and the votes. Once the copy votes, the real directory lacks
-//! that vote, and becomes unusable. The third condition takes that risk only during an outage.
+//! The process at the new URL could be running from a copy of a stopped member's directory. Such a
+//! copy has the key. It also has all votes, so it passes the usual check that a disk hasn't lost
+//! votes (rule S12). Once the copy votes, the real directory lacks that vote, and becomes unusable.
+//! The third condition ensures that this risk is taken only during an outage.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

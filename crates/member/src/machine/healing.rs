@@ -106,13 +106,14 @@ impl Healing {
         let is_begun = finding.replaces == Some(listed);
         match stop.map(|stop| stop.halt.cause) {
             Some(HaltCause::Damaged) => Step::SetAside(Label::Corrupt, listed),
-            // The new disk was still waiting to join while several other membership changes took
-            // effect. It has therefore concluded that it was removed, and has stopped. Begin the
-            // replacement again, with another new disk.
+            // Other membership changes took effect while the new disk waited to be admitted. Its
+            // acceptor found a newer roster without that disk, took that for a removal (rule M10),
+            // and has stopped. Begin the replacement again, with another new disk.
             Some(_) if is_begun => Step::SetAside(Label::Unused, listed),
             // The acceptor has stopped, and the roster's disk isn't the one in the marker. The
-            // roster may have this directory's own disk, admitted after the acceptor had stopped.
-            // Wait for the full delay before beginning again.
+            // cluster may have admitted this directory's own disk after the acceptor had stopped.
+            // Treat the roster's disk like any missing disk: wait for the full delay, and then
+            // replace it.
             Some(_) if finding.replaces.is_some() => {
                 self.after_delay(now, listed, Step::SetAside(Label::Unused, listed))
             }

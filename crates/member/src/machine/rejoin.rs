@@ -54,7 +54,8 @@ impl Rejoin {
     }
 
     /// Records a round in which no initial member reported a cluster. Returns why this member still
-    /// can't form one, or `None` once all of them have answered for `delay`.
+    /// can't form one. Returns `None` once all initial members have answered for `delay`, unless
+    /// the old cluster has other members too.
     pub(super) fn on_empty_round(
         &mut self,
         now: Duration,
@@ -71,7 +72,8 @@ impl Rejoin {
         self.knows_cluster.then_some(Wait::AllEmpty(left))
     }
 
-    /// Records whether the reported cluster has voters that aren't among the `initial` members.
+    /// Records that the reported cluster exists, and whether it has voters that aren't among the
+    /// `initial` members.
     pub(super) fn note_voters(&mut self, report: &Report, initial: &MemberList) {
         self.knows_cluster = true;
         self.all_empty_since = None;

@@ -56,9 +56,11 @@ pub async fn change(registry: &Registry, change: &Change) -> Result<MemberList, 
     }
 }
 
-/// Tells all roles that the member `id` has moved to `peer_urls`. Does nothing unless the member
-/// answers there, and doesn't answer at its listed URL. The roles must know this before the list
-/// changes, because the quorum for that change may need the moved member's vote.
+/// Tells all roles that the member `id` has moved to `peer_urls`. The roles must know this before
+/// the list changes, because the quorum for that change may need the moved member's vote.
+///
+/// Does nothing if the list already has one of these URLs, if no member of this cluster answers at
+/// the first of them, or if a member still answers at the listed URL.
 pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
     let list = registry.list();
     let Some(listed) = list.by_id(id) else { return };
@@ -92,8 +94,8 @@ async fn apply_change(
     silent_since: &mut Option<Instant>,
 ) -> Result<MemberList, ChangeError> {
     // If no quorum answers, the missing vote may be that of the member that has moved, so look for
-    // it at its new URL. Even if the roles have already found it there, this registry still has to
-    // learn the address.
+    // it at its new URL. The roles may already have found it there. But the registry makes its own
+    // connections, and doesn't know that address yet.
     if let Change::Update { id, peer_urls } = change
         && timeout(REPLY_TIMEOUT, registry.settled()).await.is_err()
     {
@@ -117,9 +119,9 @@ async fn apply_change(
             return Ok(next);
         }
 
-        // `without` tells the leader not to wait for any particular one of the current acceptors,
-        // which may lag or be down. That is safe, because the reconfiguration's joint-consensus
-        // step waits for a quorum in any case.
+        // The field `without` lists the acceptors that the leader needn't wait for. List all
+        // current acceptors, because any of them may lag or be down. That is safe, because the
+        // reconfiguration's joint-consensus step waits for a quorum in any case.
         let request = ReconfigRequest {
             heir: next_roster(registry, &rosters, &list, &next).await?,
             without: rosters.acceptors(),
@@ -318,7 +320,8 @@ async fn check_history(
 /// Fails unless a quorum of the acceptors in `roster` answers at that roster's addresses.
 ///
 /// `moved` is an acceptor whose address this roster changes. It may not run at the new address yet.
-/// So a query to it must use the network, even if it runs in this process.
+/// If it runs in this process, an in-process query would reach it regardless of the address. So its
+/// new address is first tested over the network.
 async fn check_quorum(
     registry: &Registry,
     roster: &Roster,

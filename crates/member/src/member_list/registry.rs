@@ -88,8 +88,8 @@ pub struct Registry {
     addresses: Mutex<BTreeSet<(NodeId, String)>>,
     /// The number of calls of [`Registry::catch_up`] so far.
     requests: AtomicU64,
-    /// How many of those calls had arrived when the last completed read of the roster began. Those
-    /// calls need no further read. The lock is held during a read.
+    /// The value that `requests` had when the last completed read of the roster began. That read
+    /// has served all calls up to this count. The lock is held during a read.
     served: tokio::sync::Mutex<u64>,
     /// The number of the newest roster that was found settled.
     settled: AtomicU64,
@@ -347,8 +347,8 @@ impl Registry {
     }
 
     /// Updates the list from this member's own roles. A member that doesn't vote isn't notified of
-    /// changes, so it then also asks the other members. Its own roles are asked first, because all
-    /// other members in the old list may have left.
+    /// changes, so it then also asks the other members. The order matters: all other members in the
+    /// old list may have left, and this member's roles may know their replacements.
     pub(crate) async fn refresh(&self) {
         if !self.ask_own_roles().await {
             // If no quorum answers, the member keeps the newest list that it has seen.
