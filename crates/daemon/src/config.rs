@@ -230,7 +230,7 @@ impl Arguments {
 }
 
 /// The tuning keys that the environment and then `--set` set, and the `SYNOD_*` variables that are
-/// neither such keys nor `known`.
+/// neither such keys nor `known`. A scrub variable with an invalid value is among the latter.
 pub fn tuning_overrides(
     set: &[String],
     known: &BTreeSet<String>,
@@ -267,9 +267,35 @@ fn overrides_of(
             continue;
         }
         let value = value.to_string_lossy().into_owned();
-        overrides.push(Override { source_name: name.into_owned(), key, value });
+        let setting = Override { source_name: name.into_owned(), key, value };
+
+        // Release 0.1.5 ignored the scrub variables, so no value of them may prevent a start.
+        let is_ignored = Settings::SCRUB_KEYS.contains(&setting.key.as_str())
+            && Settings::parse_with("name = 'any'", std::slice::from_ref(&setting)).is_err();
+        if !is_ignored {
+            overrides.push(setting);
+        } else if !setting.value.trim().is_empty() {
+            unknown.push(setting.source_name);
+        }
     }
     (overrides, unknown)
+}
+
+/// Removes the scrub variables from the ignored variables that [`tuning_overrides`] has returned.
+/// Returns a warning for each, which says what value it needs.
+#[doc(hidden)]
+pub fn take_scrub_warnings(ignored: &mut Vec<String>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    ignored.retain(|name| {
+        let needed = match name.as_str() {
+            "SYNOD_SCRUB_INTERVAL_S" => "a whole number of seconds, such as 86400",
+            "SYNOD_SCRUB_BYTES_PER_S" => "a whole number of bytes, 65536 or more",
+            _ => return true,
+        };
+        warnings.push(format!("ignores {name}, because its value is invalid; set it to {needed}"));
+        false
+    });
+    warnings
 }
 
 fn ids(kind: RoleKind, cluster: &Cluster) -> Vec<u16> {

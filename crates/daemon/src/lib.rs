@@ -60,9 +60,9 @@ mod verdict;
 pub use compat::*;
 #[doc(hidden)]
 pub use condition::{Condition, RoleReport};
-#[doc(hidden)]
-pub use config::tuning_overrides;
 pub use config::{Arguments, ConfigError, LogFormat, RoleKind};
+#[doc(hidden)]
+pub use config::{take_scrub_warnings, tuning_overrides};
 pub use data_dir::cluster_version::CLUSTER_VERSION_FILE;
 #[doc(hidden)]
 pub use data_dir::cluster_version::read as recorded_cluster_version;

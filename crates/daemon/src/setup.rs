@@ -155,6 +155,11 @@ pub fn warn_of_settings(cluster: &Cluster, settings: &Settings, unknown: &[Strin
         let values = settings.clamped_tuning.join(", ");
         warn!(%values, "uses these values of [tuning], because a cluster doesn't work with the given ones; write them instead");
     }
+
+    let mut unknown = unknown.to_vec();
+    for warning in crate::config::take_scrub_warnings(&mut unknown) {
+        warn!("{warning}");
+    }
     if !unknown.is_empty() {
         let variables = unknown.join(", ");
         warn!(%variables, "ignores variables that this program doesn't know; --help lists those that it does");
