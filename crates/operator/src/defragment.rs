@@ -16,6 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a learner may take to reply, and how long it may take to apply the slot that
 /// `defragment` was given.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a learner may take to reply once it has begun. It can no longer be skipped as down, and
+/// it continues its work after a pause.
+const RUNNING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a defragmentation is incomplete.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +92,9 @@ async fn follow(mut connection: Connection, slot: Slot) -> Result<Outcome, RpcEr
             Err(error) if attempt.has_begun => return Ok(Outcome::Interrupted(error)),
             reply => reply?,
         };
+        if state == Defragmentation::Running {
+            connection.set_timeout(RUNNING_TIMEOUT);
+        }
 
         match attempt.on_reply(state, began.elapsed()) {
             None => sleep(POLL_INTERVAL).await,

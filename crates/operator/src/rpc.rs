@@ -250,6 +250,11 @@ impl Connection {
         Ok(self.health().await?.and_then(|health| health.scrub?.unrepaired.into_iter().next()))
     }
 
+    /// Changes how long later requests wait for their replies.
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+    }
+
     /// Sends the process additional addresses at which it may find these members, and waits until
     /// it has received them. This is for members that have moved while no quorum can record their
     /// new addresses.
