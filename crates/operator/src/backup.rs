@@ -106,18 +106,27 @@ pub enum BackUpError {
     /// The cluster file belongs to another cluster.
     #[error("{0}")]
     Mismatch(#[source] RpcError),
-    /// No learner sent a whole snapshot.
-    #[error(
-        "no learner gives a whole snapshot ({0}); no backup was made, and the cluster is as it was; see with `synod status` which learners are \
-         up, then run this again. A learner closes the connection of one who isn't an operator: with etcd's flags, use \
-         --cluster DATA_DIR/member/cluster.toml"
-    )]
+    /// No learner sent a whole snapshot. The text says why, and what to do.
+    #[error("{0}")]
     NoLearner(String),
     /// A backup is being restored into the cluster.
     #[error(
         "a backup is being restored into this cluster, so its state isn't complete; no backup was made; finish the restore first"
     )]
     Restoring,
+}
+
+/// The advice if the learners are down, lag, or refuse this client.
+const RETRY_ADVICE: &str = "see with `synod status` which learners are up, then run this again. A learner closes the \
+    connection of one who isn't an operator: with etcd's flags, use --cluster DATA_DIR/member/cluster.toml";
+/// The advice if every learner that answers has a record that it can't read.
+const UNREADABLE_ADVICE: &str = "if another learner is down, start it, and run this again. Otherwise keep all data \
+    directories, and run `synod admin recover` with an earlier backup or an archive";
+
+fn no_learner(reason: &str, advice: &str) -> BackUpError {
+    BackUpError::NoLearner(format!(
+        "no learner gives a whole snapshot ({reason}); no backup was made, and the cluster is as it was; {advice}"
+    ))
 }
 
 /// Finds the current members of the client's cluster, and moves the client to the learner from
@@ -220,7 +229,7 @@ impl<R: FnMut(&str)> Download<R> {
                 }
             }
         }
-        Err(BackUpError::NoLearner(format!("their snapshots can't be used: {last_reason}")))
+        Err(no_learner(&format!("their snapshots can't be used: {last_reason}"), RETRY_ADVICE))
     }
 
     /// Demands the newest state that any learner has.
@@ -266,7 +275,7 @@ impl<R: FnMut(&str)> Download<R> {
             let chunk = match self.source.fetch(&mut transfer, self.min_slot, accept).await {
                 Ok(chunk) => chunk,
                 Err(replies) if self.is_unreadable(&replies) => {
-                    return Err(BackUpError::NoLearner(self.describe(&replies)));
+                    return Err(no_learner(&self.describe(&replies), UNREADABLE_ADVICE));
                 }
                 Err(replies) => match sender.filter(|sender| self.is_lost(*sender, &replies, &target)) {
                     Some(sender) => return Ok((target, Attempt::Lost(sender, self.describe(&replies)))),
@@ -368,7 +377,7 @@ impl<R: FnMut(&str)> Download<R> {
         let is_hopeless = !self.has_contact && self.waiter.elapsed() >= CONTACT_TIMEOUT;
         match replies.into_values().filter_map(Result::err).find(RpcError::is_mismatch) {
             Some(mismatch) if !self.has_contact => return Err(BackUpError::Mismatch(mismatch)),
-            _ if is_hopeless || self.waiter.has_expired() => return Err(BackUpError::NoLearner(reason)),
+            _ if is_hopeless || self.waiter.has_expired() => return Err(no_learner(&reason, RETRY_ADVICE)),
             _ => self.waiter.pause(&reason, &mut self.report).await,
         }
         Ok(())

@@ -74,7 +74,7 @@ fn a_backup_that_finds_corruption_has_it_reported_and_defragmentation_fails() {
     for_seeds(async || {
         let mut daemons = filled(1, &[L1]).await;
         corrupt_record(&mut daemons).await;
-        says(&back_up(&daemons).await.unwrap_err(), &["a table is corrupt"]);
+        says(&back_up(&daemons).await.unwrap_err(), &["a table is corrupt", "synod admin recover"]);
         reports::expect_report(&daemons, L1, "corrupt").await;
 
         let refusal = Gateway::start(&daemons).await.ask("maintenance/defragment", json!({})).await;
