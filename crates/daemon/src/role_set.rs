@@ -25,6 +25,7 @@ use crate::failure::Failure;
 use crate::gate::Gate;
 use crate::inbox::{Chore, InboxHandle, Route};
 use crate::probes::Probes;
+use crate::scrubber::ScrubHistory;
 use crate::server_cluster::ServerCluster;
 use crate::service::Service;
 use crate::setup::Setup;
@@ -69,6 +70,8 @@ struct RoleHandle {
     inbox: InboxHandle,
     address: SocketAddr,
     stop: Arc<Notify>,
+    /// The corruption that was found so far. It is kept when the role starts again.
+    scrubs: ScrubHistory,
 }
 
 /// The roles of a server. Dropping it closes their ports.
@@ -110,7 +113,12 @@ impl RoleSet {
                 handles.entry(*node).or_insert_with(|| {
                     let inbox = InboxHandle::new(*node, Route::Closed(Closed::NotStarted));
                     local_ports.push((inbox.clone(), LocalPort::open(*node, address.clone())));
-                    RoleHandle { inbox, address: port.address(), stop: Arc::default() }
+                    RoleHandle {
+                        inbox,
+                        address: port.address(),
+                        stop: Arc::default(),
+                        scrubs: ScrubHistory::default(),
+                    }
                 });
             }
         }
@@ -178,7 +186,7 @@ impl RoleSet {
         directory: PathBuf,
         open: impl FnOnce(Setup, &Path) -> Result<Service, Halt> + Send + 'static,
     ) {
-        let RoleHandle { inbox, address, stop } = &self.handles[&node];
+        let RoleHandle { inbox, address, stop, scrubs } = &self.handles[&node];
         inbox.set_route(Route::Loading);
 
         let mut cluster = self.cluster.clone();
@@ -194,6 +202,7 @@ impl RoleSet {
 
         let mut setup = Setup::embedded(node, cluster, self.settings.clone(), address.to_string());
         setup.server = self.scope.affiliation().cloned();
+        setup.scrubs = scrubs.clone();
         let listener = Listener::of_server(*address, inbox.clone());
         let stop = Arc::clone(stop);
         let own_cluster = self.own_cluster.clone();
@@ -231,6 +240,14 @@ impl RoleSet {
             self.on_end(inbox.clone())(Err(
                 HaltCause::Failed.because(format!("cannot start {node}: {error}"))
             ));
+        }
+    }
+
+    /// Adds a corrupt file that the server has found to the status and the metrics of `node`.
+    #[doc(hidden)]
+    pub fn report_corruption(&self, node: NodeId, file: String) {
+        if let Some(handle) = self.handles.get(&node) {
+            handle.scrubs.record_corruption(file);
         }
     }
 

@@ -199,6 +199,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         // slot `applied`, and whose header has the state hash `chain`. Keep that page's segment and
         // the older ones.
         let (end, mut resume) = ((applied.next(), 0), None);
+        // The newest segment in which an invalid or missing header has cost some of the history.
+        let mut broken = None;
         for &number in numbers.iter().rev() {
             let file = disk.open(&segment_name(number))?;
             let from = FrameHeader::read(&file, 0)?.map(|frame| frame.page.from);
@@ -209,6 +211,16 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             {
                 resume = Some(head.bookmark).filter(|it| head.to.spot == end && it.chain == chain);
                 offset += bytes;
+                // The segments that were passed over are newer than the state, and aren't needed.
+                broken = broken.filter(|_| resume.is_none());
+            }
+
+            if from.is_none() || resume.is_none() && FrameHeader::read(&file, offset)?.is_none() {
+                broken.get_or_insert(number);
+                if FrameHeader::has_flipped_bit(&file, offset) {
+                    warn!(file = segment_name(number), "a file of the history is corrupt; check the disk");
+                    file_set.unreported.insert(scrub::target_name(number));
+                }
             }
 
             let fits = |from: &HistoryPosition| {
@@ -236,6 +248,13 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 }),
                 None => file_set.dropped.push(number),
             }
+        }
+
+        if let Some(number) = broken.filter(|_| applied > Slot::ZERO) {
+            warn!(
+                file = segment_name(number),
+                "drops older revisions, because a page of its history is corrupt, or wasn't saved before a crash; fetches what its peers have of them; no key is lost"
+            );
         }
 
         // Make the removals durable. Otherwise a power loss could bring back segments that don't

@@ -166,6 +166,10 @@ impl Healer {
         let now = host::unix_time();
         let path = self.on_disk(move |it| it.set_aside(label, lost, now)).await?;
         warn!("{} starts with an empty directory; its old files are in {}", self.id, path.display());
+        if label == Label::Corrupt {
+            let name = path.file_name().unwrap_or_default().display().to_string();
+            server.roles().report_corruption(self.id.into(), name);
+        }
 
         *self.last_examination.lock().expect("no holder panics") = None;
         server.start(self.id.into(), self.directory.0.clone());

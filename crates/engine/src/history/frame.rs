@@ -90,6 +90,25 @@ impl FrameHeader {
         Ok(page.filter(is_valid).map(|page| FrameHeader { page, bytes: frame_bytes, copies }))
     }
 
+    /// Whether the invalid header at `offset` is a valid one with a flipped bit. That tells
+    /// corruption from a write that a power loss has undone, which leaves zeros or stale bytes.
+    pub(super) fn has_flipped_bit(file: &impl FrameSource, offset: u64) -> bool {
+        let mut bytes = [0; TRIPLE_BYTES + PageHeader::BYTES];
+        // A plain frame at the end of the file may be shorter than a packed frame's header.
+        if file.fill(offset, &mut bytes).is_err()
+            && file.fill(offset, &mut bytes[..PageHeader::BYTES]).is_err()
+        {
+            return false;
+        }
+
+        (0..bytes.len() * 8).any(|bit| {
+            let mut repaired = bytes;
+            repaired[bit / 8] ^= 1 << (bit % 8);
+            let start = if repaired.starts_with(&MAGIC.to_le_bytes()) { TRIPLE_BYTES } else { 0 };
+            PageHeader::read(&repaired[start..]).is_some()
+        })
+    }
+
     /// Reads a part of the body of the frame at `offset`, without verifying it. Returns `None` if
     /// that fails.
     pub(super) fn read_part(

@@ -290,8 +290,9 @@ impl Home {
     }
 
     /// Rewrites the record's file if it is corrupt. A missing file or a different intact record is
-    /// left alone, because the directory may have been wiped or replaced.
-    pub(super) fn repair_record(&self) -> Result<()> {
+    /// left alone, because the directory may have been wiped or replaced. Returns whether the file
+    /// was rewritten.
+    pub(super) fn repair_record(&self) -> Result<bool> {
         let path = self.path.join(RECORD_FILE);
         // Evict the file from the page cache, which would hide corruption on the disk. If the
         // eviction fails, the cached copy is checked.
@@ -299,11 +300,12 @@ impl Home {
             let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
         }
 
-        if fs::read(&path).is_ok_and(|file| !is_intact(&file)) {
+        let is_corrupt = fs::read(&path).is_ok_and(|file| !is_intact(&file));
+        if is_corrupt {
             self.save_record()?;
             warn!("{} was corrupt, and has been rewritten from memory", path.display());
         }
-        Ok(())
+        Ok(is_corrupt)
     }
 
     /// Writes the record, and the cluster file for the `synod` command.

@@ -26,7 +26,7 @@ use tracing::warn;
 use super::certificates::{CLIENT_TLS_DIR, PeerSecurity};
 use super::config::MemberConfig;
 use super::gate::{PeerGate, lock};
-use super::home::{Home, Record};
+use super::home::{Home, RECORD_FILE, Record};
 use super::join::{first_report, settle};
 use super::own_roles::OwnRoles;
 use super::plan;
@@ -212,8 +212,14 @@ impl MemberRoles {
     /// Rewrites the record from memory if its file is corrupt.
     pub(super) async fn repair_record(&self) {
         let saved = Arc::clone(&self.saved).lock_owned().await;
-        if let Ok(Err(error)) = host::spawn_blocking(move || saved.repair_record()).await {
-            warn!("this member can't restart, because its record is corrupt: {error:#}");
+        match host::spawn_blocking(move || saved.repair_record()).await {
+            Ok(Ok(true)) => {
+                // Only roles report corruption, and every member runs an acceptor.
+                let [(acceptor, _), ..] = self.home.record.own().roles();
+                self.server.roles().report_corruption(acceptor, RECORD_FILE.into());
+            }
+            Ok(Err(error)) => warn!("this member can't restart, because its record is corrupt: {error:#}"),
+            Ok(Ok(false)) | Err(_) => {}
         }
     }
 

@@ -53,6 +53,19 @@ fn corruption_that_a_start_finds_is_reported_once() {
 }
 
 #[test]
+fn a_corrupt_page_header_that_a_start_finds_is_reported() {
+    for_seeds(async || {
+        let mut daemons = filled(1, &[]).await;
+        daemons.stop(L1).await;
+        // This byte is part of the first page's header, whether that page is packed or not.
+        flip_at(&file(&daemons, L1, "past/pages-"), 40);
+        daemons.start(L1);
+        sleep(Duration::from_secs(2)).await;
+        scrub(&daemons, L1, &["repaired", "past/pages-"]).await;
+    });
+}
+
+#[test]
 fn a_state_that_was_set_aside_is_not_repaired_until_a_peer_has_supplied_it() {
     for_seeds(async || {
         let mut daemons = filled(1, &[L1]).await;
