@@ -124,7 +124,7 @@ pub fn run_like_etcd(
                 Ok(Some(End::Loaded)) => member.finish_load().await?,
                 Ok(Some(End::Retry)) => member.finish(Ok(())).await?,
                 Ok(Some(End::Reopen)) => {
-                    member.abandon().await?;
+                    member.abandon().await;
                     tokio::select! {
                         biased;
                         () = &mut stop => return Ok(()),

@@ -363,10 +363,11 @@ impl<'a> Member<'a> {
     }
 
     /// Stops the roles without writing to the data directory, which has changed since they started.
-    pub(crate) async fn abandon(self) -> Result<()> {
-        match self.roles.into_inner() {
-            Some(roles) => roles.server.finish(Ok(())).await,
-            None => Ok(()),
+    pub(crate) async fn abandon(self) {
+        if let Some(roles) = self.roles.into_inner() {
+            // A role may fail because its directory is gone. It has logged that, and the next start
+            // reads the new directory.
+            let _ = roles.server.finish(Ok(())).await;
         }
     }
 

@@ -652,6 +652,13 @@ impl Machine {
     }
 
     fn on_role_stopped(&mut self, stop: RoleStop) -> Vec<Action> {
+        // The empty acceptor may notice a mount before the next round does. An exit would erase the
+        // member's memory of its cluster.
+        let is_waiting = matches!(self.state, State::Forming(_)) && self.rejoin.forbids_formation();
+        if is_waiting && stop.halt.cause == HaltCause::DirectoryLost {
+            return self.reopen();
+        }
+
         let is_acceptor = matches!(stop.node, NodeId::Acceptor(_));
         if is_acceptor
             && self.roles.heal_after.is_some()

@@ -55,6 +55,8 @@ enum Fault {
     Restart,
     /// The members reach only each other until the step ends.
     Partition,
+    /// During such a partition, the members get empty volumes without a restart.
+    NewVolume,
 }
 
 /// A fault of some members, and the seconds until clients write again.
@@ -247,6 +249,13 @@ impl Play {
                 }
                 group.start_as(SPARE, victims[0]);
             }
+            Fault::NewVolume => {
+                Box::pin(self.inject(Fault::Partition, victims)).await;
+                for index in victims {
+                    fs::rename(path(*index, Part::Everything), volume(*index)).unwrap();
+                    fs::create_dir(path(*index, Part::Everything)).unwrap();
+                }
+            }
             Fault::Partition => {
                 for other in (0..group.count).filter(|index| !victims.contains(index)) {
                     for victim in victims {
@@ -309,6 +318,15 @@ fn s13_wiped_founders_remember_their_grown_cluster_through_a_partition() {
     for_seeds(async || {
         let steps =
             vec![Step(Fault::Wipe(Part::Everything), vec![0, 1], 14), Step(Fault::Partition, vec![0, 1], 14)];
+        assert_eq!(in_etcd_mode(Restarts::AsShipped, (2, 5), steps).compare().await, Outcome::Serves);
+    });
+}
+
+#[test]
+fn s13_wiped_founders_remember_their_cluster_when_they_get_empty_volumes() {
+    for_seeds(async || {
+        let steps =
+            vec![Step(Fault::Wipe(Part::Everything), vec![0, 1], 14), Step(Fault::NewVolume, vec![0, 1], 20)];
         assert_eq!(in_etcd_mode(Restarts::AsShipped, (2, 5), steps).compare().await, Outcome::Serves);
     });
 }
