@@ -1,4 +1,5 @@
-//! Forms a new cluster, for `synod admin form`. A formation has two phases, as in two-phase commit:
+//! Forms a new cluster, for example for `synod admin form` or a restore. A formation has two
+//! phases, as in two-phase commit:
 //!
 //! 1. Each empty acceptor is *prepared*: it gets a disk ID, and the ID of this formation. This has
 //!    nothing to do with Paxos's Prepare message.

@@ -30,8 +30,8 @@ use crate::scoped_cluster::ScopedCluster;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Large snapshots are fetched less often, so that they use at most this many bytes per second.
 const BYTES_PER_S: u32 = 64 << 10;
-/// The time between two fetches is at least the duration of a fetch multiplied by this factor. On a
-/// slow link, that leaves most of the bandwidth for archiving the changes.
+/// The time between the starts of two fetches is at least the duration of a fetch multiplied by
+/// this factor. On a slow link, that leaves most of the bandwidth for archiving the changes.
 const PAUSE_FACTOR: u32 = 10;
 
 /// A verified snapshot of a learner's state without the keys.

@@ -2,7 +2,7 @@
 //! clocks may have been wrong.
 //!
 //! An archive has timestamps from two sources. Each entry (one change) is dated by the leader's
-//! clock. The end of each page (a block of entries) is dated by the archiver's clock.
+//! clock. The end of a page (a block of entries) is usually dated by the archiver's clock.
 //!
 //! If the timestamps contradict each other around the target, it is unknown which clock was right,
 //! so the target is refused. Call an entry *early* if it is dated at or before the target, and

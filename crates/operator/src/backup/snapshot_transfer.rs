@@ -27,8 +27,8 @@ pub(super) struct SnapshotTransfer {
 pub(super) enum ChunkReply {
     /// The expected chunk.
     Chunk(SnapshotChunk),
-    /// The learner doesn't have the requested snapshot. The slot is the last one that the learner
-    /// has applied.
+    /// The learner doesn't have the requested snapshot, or won't send it, for example because it
+    /// suspects divergence. The slot is the last one that the learner has applied.
     NoSnapshot(Slot),
     /// An unexpected chunk, or a chunk whose checksum doesn't match its content.
     Damaged,

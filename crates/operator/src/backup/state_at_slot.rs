@@ -1,5 +1,5 @@
 //! Reads a cluster's whole state as of one slot. A gateway uses this to write a snapshot in etcd's
-//! format.
+//! format, and the archiver to compare its leases and users with the cluster's.
 //!
 //! The state is read in two parts:
 //!

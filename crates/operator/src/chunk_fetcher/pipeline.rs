@@ -4,8 +4,8 @@
 //! There are two kinds of request. One names the position of the wanted chunk, and is sent only
 //! when no reply is outstanding. The other asks for "the next chunk", and fills the pipeline.
 //!
-//! A learner replies to each request once, and in order. So it is enough to count the outstanding
-//! replies. A reply that arrives after its timeout is still used.
+//! A learner normally replies to each request once, and in order. So it is enough to count the
+//! outstanding replies. A reply that arrives after its timeout is still used.
 
 use std::collections::VecDeque;
 use std::io;

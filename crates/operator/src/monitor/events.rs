@@ -182,8 +182,8 @@ fn leaderless(samples: &Samples) -> Vec<Interval> {
     for of_one in periods {
         for (index, period) in of_one.iter().enumerate().filter(|(_, period)| period.doing == Activity::Leads)
         {
-            // A proposer never leads twice with the same ballot. So if the same ballot reappears
-            // after missed polls, the proposer has led throughout.
+            // A proposer is never elected twice with the same ballot. So if the same ballot
+            // reappears, usually after missed polls, assume that the proposer has led throughout.
             let resumed = of_one.get(index + 2).filter(|later| later.ballot == period.ballot);
             let end = resumed.or(of_one.get(index + 1)).map(|next| next.since);
             changes.push((period.since.max(known), 1));
