@@ -2,9 +2,9 @@
 //! S7), and reacts if this learner's state differs from a peer's.
 //!
 //! Each applied slot has a *hash chain*: one number that summarizes the log and the state up to
-//! that slot. Learners exchange some of these numbers at each tick of a timer. If they differ from
-//! those of another learner of the roster (a *member*), the learner searches for the first slot
-//! that differs.
+//! that slot. Learners exchange some of these numbers periodically. If they differ from those of
+//! another learner of the roster (a *member*), the learner searches for the first slot that
+//! differs.
 //!
 //! Either of the two learners may be the wrong one, so both *suspect divergence*. Such a learner
 //! serves no client, sends no snapshot, and writes no checkpoint, because a wrong answer is worse

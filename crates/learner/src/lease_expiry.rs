@@ -80,7 +80,7 @@ impl LeaseExpiry {
     }
 
     /// Counts one tick, and proposes to end the expired leases. Each tick repeats the proposal
-    /// until they have ended.
+    /// until they have ended. Ticks are skipped while clients can't renew leases.
     pub(crate) fn on_tick<S: Storage>(
         &mut self,
         forwarder: &mut Forwarder,

@@ -2,9 +2,9 @@
 //!
 //! A stale read is normally answered immediately from the applied state. A linearizable read first
 //! waits for a [quorum read](quorum_read), so that it sees every write that was acknowledged before
-//! it began (safety rule S10). A stale read waits too if the learner has no state yet, or if it
-//! comes from a gateway and the learner hasn't caught up since a crash. Both kinds must pass
-//! [admission control](crate::admission) when they are answered.
+//! it began (safety rule S10). A stale read waits too if the learner has neither a state nor a
+//! roster yet, or if it comes from a gateway and the learner hasn't caught up since a crash. Both
+//! kinds must pass [admission control](crate::admission) when they are answered.
 
 mod gateway_registry;
 mod get;

@@ -30,11 +30,11 @@ use crate::timer::Out;
 
 /// Ends the pause after a chunk.
 pub(crate) const BACKFILL_TIMER: NamedTimer = NamedTimer::new("backfill");
-/// The maximum size of one reply. It is small, because the peer's own clients have to wait while
-/// the peer reads those pages.
+/// The approximate size limit of one reply. It is small, because the peer's own clients have to
+/// wait while the peer reads those pages.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// The maximum size of a *run*. Fetched pages are collected into a run, which is then written as
-/// one file of the history store.
+/// The approximate size limit of a *run*. Fetched pages are collected into a run, which is then
+/// written as one file of the history store.
 const RUN_BYTES: u64 = 8 << 20;
 /// The minimum timeout of a request, after which the next peer is asked.
 const MIN_TIMEOUT_MS: u64 = 1_000;

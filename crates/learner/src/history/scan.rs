@@ -63,8 +63,8 @@ pub(crate) fn read_error_result<S: Storage>(
 
 /// Replaces the result `Elsewhere` (not in this learner's history) by `Busy`, if this learner may
 /// still fetch the revision `needed` from its peers in a backfill. A client retries after `Busy`,
-/// but gives up once each learner has answered `Elsewhere`. That would be premature if the revision
-/// is about to arrive here.
+/// but gives up after as many `Elsewhere` results as there are learners. That would be premature if
+/// the revision is about to arrive here.
 pub(crate) fn defer_miss<S: Storage>(
     result: QueryResult,
     needed: Revision,

@@ -56,9 +56,10 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         }
 
         let capacity = usize::try_from(queue.free_capacity()).unwrap_or(usize::MAX);
-        // Stale gets wait for a quorum read too if this learner has no state yet, or if they come
-        // from a gateway and the learner hasn't caught up since a crash. A get of the empty key is
-        // exempt, because a gateway uses it only to check authentication.
+        // Stale gets wait for a quorum read too if this learner has neither a state nor a roster
+        // yet, or if they come from a gateway and the learner hasn't caught up since a crash. A
+        // stale get of the empty key is exempt, because a gateway uses it only to check
+        // authentication.
         let is_delayed = queue.delays_stale_reads(from) || state.is_blank();
         let must_wait = |get: &Read<'_>| is_linearizable(get) || (is_delayed && !get.key.is_empty());
         let (linearizable, stale): (Vec<Read<'_>>, Vec<Read<'_>>) = gets.iter().partition(must_wait);

@@ -8,9 +8,9 @@
 //! One round serves all reads that arrived before it began. If round trips are long, several rounds
 //! may be in flight.
 //!
-//! While the cluster isn't writing, a round is *thrifty*: it asks only the quorum that answered the
-//! previous round. That saves messages and is unlikely to be slower, because no acceptor is busy
-//! with its disk. After `thrifty_ms`, all acceptors are asked again.
+//! While the cluster isn't writing, a round is usually *thrifty*: it asks only the quorum that
+//! answered the previous round. That saves messages and is unlikely to be slower, because no
+//! acceptor is busy with its disk. After `thrifty_ms`, all acceptors are asked again.
 //!
 //! A round that gets no quorum in time is also *relayed*: the other learners are asked to run a
 //! round on this learner's behalf. The first peer to answer becomes the *relay*. Each new round

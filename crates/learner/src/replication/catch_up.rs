@@ -78,7 +78,7 @@ pub(super) struct CatchUp {
     /// The index of the source to ask next.
     position: usize,
     /// The source whose reply is due next, and the first slot requested from it. Cleared when the
-    /// source replies or times out.
+    /// source times out, or replies to the last outstanding Fetch.
     in_flight: Option<(NodeId, Slot)>,
     /// Present while the source's replies arrive as a transfer.
     pipeline: Option<Pipeline>,

@@ -1,8 +1,9 @@
 //! Demand: tracks whether clients are waiting for this learner to apply slots. They count as
-//! waiting if a session is attached, or if a linearizable read has arrived recently. The learner
-//! then asks the leader to stream each chosen value immediately. Otherwise it lets the leader delay
-//! values briefly, and send many in one message. The learner states its choice in its
-//! *subscription*, which it periodically repeats to the proposers.
+//! waiting if a session is attached, if a linearizable read has arrived recently, or if this
+//! learner relays the stream to a peer. The learner then asks the leader to stream each chosen
+//! value immediately. Otherwise it lets the leader delay values briefly, and send many in one
+//! message. The learner states its choice in its *subscription*, which it periodically repeats to
+//! the proposers.
 //!
 //! Each message takes processor time, however small it is. Fewer messages leave that time to the
 //! processes that do have waiting clients. Safety doesn't depend on this, because any message may
@@ -36,7 +37,8 @@ impl Demand {
         if self.is_announced { StreamMode::AtOnce } else { StreamMode::Late }
     }
 
-    /// Records that a linearizable read has arrived.
+    /// Records that a linearizable read has arrived. A peer's request to relay the stream counts as
+    /// such a read too.
     pub(crate) fn on_read(&mut self) {
         if self.is_thrifty {
             self.reader_ticks = READER_TICKS;

@@ -33,6 +33,7 @@ impl SessionExpiry {
     }
 
     /// Proposes to expire the idle sessions. Each tick repeats the proposal until they have ended.
+    /// Ticks are skipped while the leader is silent.
     pub(crate) fn on_tick<S: Storage>(
         &mut self,
         is_leader_silent: bool,

@@ -84,8 +84,8 @@ impl Forwarder {
     pub(crate) fn on_refused(&mut self, from: NodeId, tag: u64, reason: ProposeRefusal, effects: &mut Out) {
         match self.take_origin(tag) {
             Some((origin, tag)) => send_refusal(origin, tag, reason, effects),
-            // The refusal is for this learner's own command or for an earlier incarnation, or it is
-            // a duplicate.
+            // The refusal is for this learner's own command, an evicted tag or an earlier
+            // incarnation, or it is a duplicate.
             None => debug!(%from, tag, "ignores a refusal that no client waits for"),
         }
     }
