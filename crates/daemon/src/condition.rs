@@ -68,7 +68,7 @@ impl Examiner {
         &self.files
     }
 
-    /// Called about once a second.
+    /// Called at each tick of the watchdog, which is usually once a second.
     pub(crate) fn on_tick(&mut self, now: Duration, role: &impl Role, network: &Network) {
         self.check_vote(now, role, network);
         self.files.begin(now, network);

@@ -7,9 +7,9 @@
 //! also a task, and is therefore queued *behind* the other readers. By the time the loop runs, all
 //! inputs are in its inbox. During a sync, the next batch accumulates in the kernel.
 //!
-//! If no client is waiting for the role, the loop yields the CPU before each batch. Otherwise it
-//! could occupy a core for milliseconds, and delay another process that clients are waiting for. It
-//! yields only once per batch, because a yield may also cost milliseconds.
+//! If the role is a learner that no client is waiting for, the loop yields the CPU before each
+//! batch. Otherwise it could occupy a core for milliseconds, and delay another process that clients
+//! are waiting for. It yields only once per batch, because a yield may also cost milliseconds.
 //!
 //! After a disk error, the process exits without sending the step's messages (rule S3 of the
 //! specification). The loop only performs I/O, and leaves all protocol logic to [`Process`].

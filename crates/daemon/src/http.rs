@@ -2,7 +2,8 @@
 //! `/readyz` for readiness probes.
 //!
 //! The pages never contain keys or values. Probes need no authentication. Metrics are served only
-//! if the client is on this host, or uses TLS, or if the process runs with `--insecure`.
+//! if the client is on this host, or uses TLS, or if the cluster is unprotected, as with
+//! `--insecure`.
 //!
 //! HTTP has no port or thread of its own. It is served by the thread that accepts the peers'
 //! connections, so an answer shows that this thread isn't blocked. Synod's Kubernetes manifests

@@ -108,7 +108,7 @@ impl<M> InboxSender<M> {
     }
 
     pub(crate) fn send(&self, input: Input<M>) {
-        // If the event loop has ended, the process is about to exit, and the input isn't needed.
+        // If the event loop has ended, the input isn't needed.
         let _ = self.0.send(input);
     }
 

@@ -158,9 +158,10 @@ impl RoleSet {
         self.reception.hellos()
     }
 
-    /// Allows connections from the hosts of `cluster`'s members. This matters only if the server's
+    /// Allows connections from the hosts of `cluster`'s members. This is needed if the server's
     /// certificates were configured with etcd's flags, such as `--peer-cert-file`. A peer's
-    /// certificate is then checked against its host in `cluster`.
+    /// certificate is then checked against its host in `cluster`. Roles that start later may also
+    /// learn the roster from `cluster`'s acceptors.
     pub fn admit_hosts_of(&self, cluster: Cluster) {
         self.reception.set_cluster(cluster);
     }

@@ -5,9 +5,9 @@
 //! - Another cluster has replaced the acceptor's cluster (S13).
 //! - The acceptor was removed from its cluster (M10).
 //!
-//! Only servers need the file. A daemon stays down after such a halt, but a server keeps running
-//! its other roles, and may be restarted later. At that time, the peers that rejected the acceptor
-//! may be down. Without the file, the acceptor would then run again.
+//! Only servers need the file. A daemon stays down after such a halt, but a server may keep running
+//! its other roles, and be restarted later. At that time, the peers that rejected the acceptor may
+//! be down. Without the file, the acceptor would then run again.
 //!
 //! The file contains a description for the operator, followed by a `cause=` line. Releases up to
 //! 0.1.3 wrote no such line. For their files, the cause is inferred from the first words of the

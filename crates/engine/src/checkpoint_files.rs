@@ -191,7 +191,8 @@ impl<D: Disk> CheckpointFiles<D> {
     /// later checkpoint has replaced are removed.
     ///
     /// # Errors
-    /// If the directory belongs to another learner or release, or can't be read.
+    /// If the directory belongs to another learner, engine or release, or to a cluster with other
+    /// limits. Also if a disk operation fails.
     pub fn open(
         mut disk: D,
         options: Options,
@@ -213,8 +214,9 @@ impl<D: Disk> CheckpointFiles<D> {
         changed_bytes >= full.bytes
     }
 
-    /// Handles a failed write. If the disk is full, abandons the checkpoint and removes its file to
-    /// free the space. If the removal fails too, the next checkpoint replaces the file.
+    /// Handles a failed write. If a later attempt may succeed, as on a full disk, abandons the
+    /// checkpoint and removes its file to free the space. If the removal fails too, the next
+    /// checkpoint replaces the file.
     fn abandon_checkpoint(&mut self, error: CheckpointError) -> Result<CheckpointStep, CheckpointError> {
         self.pending = None;
         if !matches!(&error, CheckpointError::Io { source, .. } if should_abandon_write(source)) {
@@ -336,8 +338,9 @@ impl<D: Disk> CheckpointWriter for CheckpointFiles<D> {
         match create_empty(&mut self.disk, TEMPORARY_NAME) {
             Ok(file) => {
                 let mut writer = Writer::begin(file, &header);
-                // The state came from a peer's snapshot. Save it quickly, because until then the
-                // cluster has one durable copy of the state fewer than it should.
+                // Normally, the state came from a peer's snapshot. Save it quickly, because until
+                // then the cluster has one durable copy of the state fewer than it should. A move
+                // to the disk engine also sets this flag.
                 if is_replaced {
                     writer.hurry();
                 }

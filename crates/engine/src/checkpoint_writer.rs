@@ -15,8 +15,8 @@ use synod_store::{Snapshot, StateSnapshot};
 pub enum CheckpointStep {
     /// About this many bytes were written, and more steps are needed.
     Wrote(u64),
-    /// The checkpoint has ended. With a slot, it is durable. With `None`, it was abandoned because
-    /// the disk is full, and the previous checkpoint is unchanged.
+    /// The checkpoint has ended. With a slot, it is durable. With `None`, it was abandoned, usually
+    /// because the disk is full, and the previous checkpoint is unchanged.
     Over(Option<Slot>),
 }
 
@@ -29,8 +29,8 @@ pub trait CheckpointWriter {
     type Error: Display;
 
     /// Begins a checkpoint of `snapshot`, which must be no older than the last checkpoint.
-    /// `is_replaced` means that a snapshot from a peer has replaced the learner's state since the
-    /// last checkpoint.
+    /// `is_replaced` means that the whole state must be saved, usually because a snapshot from a
+    /// peer has replaced the learner's state since the last checkpoint.
     fn begin(
         &mut self,
         snapshot: StateSnapshot<Self::Snapshot>,

@@ -1,11 +1,11 @@
 //! A learner's MVCC history on disk. It is a log of *pages*, each of which holds a batch of
 //! consecutive changes. The log is split into files, called *segments*.
 //!
-//! The learner only queues its pages, and does no disk I/O. A writer thread, which the caller
-//! provides, calls [`HistoryFiles::write`] to append them and to remove the oldest segments.
-//! [`HistoryFiles::sync`] is called before each checkpoint, so that a restarted learner has the
-//! changes that it had applied (invariant I22 of the specification). A restart cuts the history off
-//! at the checkpoint, and the learner appends the rest again while it replays the slots.
+//! The learner only queues its new pages. A writer thread, which the caller provides, calls
+//! [`HistoryFiles::write`] to append them and to remove the oldest segments. [`HistoryFiles::sync`]
+//! is called before each checkpoint, so that a restarted learner has the changes that it had
+//! applied (invariant I22 of the specification). A restart cuts the history off at the checkpoint,
+//! and the learner appends the rest again while it replays the slots.
 //!
 //! The history retains a configured number of bytes. Beyond that, it retains:
 //!

@@ -2,7 +2,7 @@
 //! only pass inputs to the event loop.
 //!
 //! Credit-based flow control bounds the memory for inbound frames (invariant I14 of the
-//! specification). A connection has `inbound_bytes` of credit. Each frame uses some credit from
+//! specification). A connection has `inbound_bytes` of credit. Each message uses some credit from
 //! when it is read until it is handled. When the credit runs out, reading pauses, and TCP's flow
 //! control slows the sender.
 //!
@@ -25,9 +25,9 @@ use tracing::warn;
 
 use crate::inbox::{Chore, InboxSender, Input, Peer};
 
-/// The minimum credit that a trace request or a control message uses. Such a request is small, but
-/// may cause a large reply. Charging it for the reply limits how many replies a peer can ask for at
-/// once.
+/// The minimum credit that trace requests and most control messages use. Such a request is small,
+/// but may cause a large reply. Charging it for the reply limits how many replies a peer can ask
+/// for at once.
 const REPLY_CREDIT_BYTES: usize = 64 << 10;
 
 /// A handle that aborts its task when it is dropped.

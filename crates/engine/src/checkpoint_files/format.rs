@@ -33,8 +33,9 @@ const HEADER_BYTES: usize = 8 + 4 + 1 + 2 + 16 + 8 + 8 + 8;
 const FRAME_BYTES: usize = 4 + 8;
 const END: u32 = u32::MAX;
 const END_BYTES: usize = 16;
-/// The size of a disk block. Writes consist of whole blocks, so that they can bypass the page
-/// cache. Caching a checkpoint would be useless, because it won't be read again soon.
+/// The size of a disk block. All writes but the last consist of whole blocks, so that they can
+/// bypass the page cache. Caching a checkpoint would be useless, because it won't be read again
+/// soon.
 const PAGE_BYTES: usize = 4 << 10;
 /// Data is buffered until it reaches this size, and is then written.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -50,7 +51,8 @@ pub(crate) struct FileHeader {
     pub(crate) learner: LearnerId,
     /// The cluster whose log produced the state.
     pub(crate) cluster: ClusterId,
-    /// The checkpoint's number. Later checkpoints of this learner have higher numbers.
+    /// The checkpoint's number. Later checkpoints of this learner have higher numbers, except that
+    /// an incremental one keeps the number of a file that it replaces.
     pub(crate) number: u64,
     /// The number of the checkpoint on which this incremental one builds. `None` in a full
     /// checkpoint.
