@@ -27,7 +27,7 @@ impl Phase {
     /// Handles a `Settle` request. A quorum read waits until the highest slot on which it saw a
     /// vote is chosen. If that vote is from an earlier leader, the current leader may have nothing
     /// to propose for the slot. So if this proposer leads, it fills the log with no-ops up to
-    /// `slot`.
+    /// `slot`, as far as its window of slots in flight allows.
     pub(crate) fn on_settle(&mut self, slot: Slot, config: &Config) {
         if let Phase::Leading(leader) = self {
             leader.pipeline.settle(slot, &config.tuning);
@@ -43,7 +43,7 @@ impl Phase {
         }
     }
 
-    /// Handles an operator's request for a reconfiguration.
+    /// Handles a request for a reconfiguration.
     pub(crate) fn on_reconfig_request(
         &mut self,
         wanted: ReconfigRequest,

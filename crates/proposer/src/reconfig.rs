@@ -62,10 +62,10 @@ const JOINT_TIMEOUTS: u64 = 2;
 struct Target {
     /// The next roster.
     roster: Arc<Roster>,
-    /// The acceptors of the next roster that needn't catch up before the joint step. The operator
+    /// The acceptors of the next roster that needn't catch up before the joint step. The request
     /// can name them, so that an acceptor that is down doesn't block the change.
     exempt: BTreeSet<AcceptorId>,
-    /// Milliseconds since the operator last requested this roster.
+    /// Milliseconds since this roster was last requested.
     unrequested_ms: u64,
 }
 
@@ -266,8 +266,8 @@ impl Reconfiguration {
         self.step = step;
     }
 
-    /// Answers an operator's request, and starts the reconfiguration if it is new. The operator
-    /// repeats the request until the reconfiguration is done.
+    /// Answers a request from an operator or a member, and starts the reconfiguration if it is new.
+    /// The sender repeats the request until the reconfiguration is done.
     pub(crate) fn on_request(
         &mut self,
         request: ReconfigRequest,
@@ -505,7 +505,7 @@ impl Reconfiguration {
 
     /// Advances the timeouts. This is called once for each quorum check.
     ///
-    /// - Steps 1 and 2 are aborted if the operator has stopped requesting the roster.
+    /// - Steps 1 and 2 are aborted if the requests for the roster have stopped.
     /// - Step 2 returns to step 1 if the next roster doesn't keep up.
     /// - Step 4 ends even if some acceptor never records the new roster.
     ///

@@ -14,9 +14,8 @@ use crate::ids::AcceptorId;
 /// The name of every cluster in etcd mode. Such clusters are distinguished by their IDs.
 pub const LIKE_ETCD: &str = "like-etcd";
 
-/// A warning is logged only after a peer has been unreachable for this long, or a starting process
-/// has waited this long. Shorter waits are normal, because processes start, join and stop one after
-/// another.
+/// An unreachable peer, or the wait of a starting process, usually causes a warning only after this
+/// long. Shorter waits are normal, because processes start, join and stop one after another.
 pub const ROUTINE_WAIT: Duration = Duration::from_secs(10);
 
 /// The text of [`Remedy::NewDisk`] for separate daemons. It must be a constant, because the public
@@ -92,7 +91,7 @@ pub enum Remedy<'a> {
     /// Mount the acceptor's old disk, or else admit its empty disk. The cluster is known to be
     /// formed.
     FindOrReplaceDisk(AcceptorId),
-    /// Replace a disk that has lost votes.
+    /// Replace a disk that has lost votes, or whose journal is corrupt.
     NewDisk,
     /// Recover from the loss of a data directory.
     NewDirectory,

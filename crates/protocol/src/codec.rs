@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::de::{DeserializeOwned, Deserializer, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
-/// Maximum bytes of a frame during the handshake, before the peer has identified itself.
+/// Maximum bytes of a frame at the start of the handshake, before the peer has identified itself.
 pub const CAP_BEFORE_HELLO: usize = 4 << 10;
 /// Maximum bytes of the handshake message that lists all members.
 pub const CAP_MEMBERS: usize = 64 << 10;

@@ -1,5 +1,5 @@
-//! Control messages: all messages between processes that aren't in [`crate::message`]. New variants
-//! in that module's enums would break the public API, so new messages go here.
+//! Control messages, which supplement the messages in [`crate::message`]. New variants in that
+//! module's enums would break the public API, so new messages go here.
 //!
 //! To add a message, add a variant at the end of [`Control`], send it with
 //! [`Effects::send_control`](crate::role::Effects::send_control), and handle it in
@@ -130,11 +130,12 @@ pub enum Control {
     AskFreshness,
     /// How up to date a learner's state is.
     Freshness(Freshness),
-    /// A gateway identifies itself to a learner. This has two effects on that connection:
+    /// A gateway identifies itself to a learner. This has three effects on that connection:
     ///
     /// - If the learner has crashed, stale reads wait until it has caught up. etcd's serializable
     ///   reads behave in the same way.
     /// - A write gets a `Receipt` if its ordinary reply lacks details that the gateway needs.
+    /// - The learner leaves the logging of slow requests to the gateway.
     SerializableReads,
     /// Details that a gateway needs for etcd's response to a write. This message precedes the
     /// write's reply.
@@ -276,7 +277,7 @@ pub struct ControlEvent {
 impl Control {
     /// A description of the message for the trace, without keys or values.
     ///
-    /// Returns `None` for the messages that aren't traced, of which there are two kinds:
+    /// Returns `None` for the messages that aren't traced, which are mostly of two kinds:
     ///
     /// - Read-only queries and their replies. They would flood the trace, because monitors keep
     ///   polling.

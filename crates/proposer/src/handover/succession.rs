@@ -203,8 +203,9 @@ impl Succession {
     }
 
     /// Handles an operator's change of sites or priorities. A handover that results from this
-    /// change isn't flapping, so the damping is reset. Such a handover still waits for at least
-    /// `REPORT_DELAY_TICKS`, because the candidates' last reports may contain their old priorities.
+    /// change isn't flapping, so `priority_damping` is reset. Such a handover still waits for at
+    /// least `REPORT_DELAY_TICKS`, because the candidates' last reports may contain their old
+    /// priorities.
     pub(super) fn on_placement(&mut self) {
         self.priority_damping = Damping::default();
         for candidate in self.candidates.values_mut() {

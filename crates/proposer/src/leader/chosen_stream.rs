@@ -1,10 +1,10 @@
 //! The chosen stream: tracks which chosen values the leader has sent to the learners.
 //!
-//! The stream has two cursors, one for each kind of learner. Learners with waiting clients get each
-//! value at once. The other learners, called *late* learners, get many values in one message, after
-//! at most `thrifty_ms` ([`crate::subscribers`] explains why). Both cursors advance in slot order,
-//! and never pass the chosen prefix, because learners must apply only chosen values, in order
-//! (rules S6 and S7 of the specification).
+//! The stream has two cursors. Learners with waiting clients get each value at once. *Late*
+//! learners, for which no client waits, get many values in one message, after at most `thrifty_ms`
+//! ([`crate::subscribers`] explains why). A learner that is far behind isn't streamed any values.
+//! Both cursors advance in slot order, and never pass the chosen prefix, because learners must
+//! apply only chosen values, in order (rules S6 and S7 of the specification).
 
 use synod_protocol::Slot;
 use synod_protocol::message::{Chosen, ToLearner};

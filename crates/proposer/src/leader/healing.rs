@@ -6,7 +6,7 @@
 //! includes the slot.
 //!
 //! Healing runs once every `heal_ms`, which is called a *tick*. It is rate-limited to keep queues
-//! bounded: each acceptor has one batch of slots in flight at a time, and is sent at most
+//! bounded: each acceptor has one batch of slots in flight at a time, and is sent at most about
 //! `heal_bytes` per tick. Different rules apply during a *transfer*, which is a large message that
 //! is still arriving over a slow link. Those rules are in [`flow`].
 //!
@@ -83,7 +83,8 @@ pub struct HealingInput<'a> {
     pub floor: Slot,
     /// The acceptors whose disks are full, and that therefore can't be healed.
     pub full: &'a [AcceptorId],
-    /// The maximum bytes of values to send to one acceptor in one tick.
+    /// The limit on the bytes of values to send to one acceptor in one tick. The last value may
+    /// exceed it.
     pub bytes: u64,
     /// The timeout, in ticks, after which an unanswered Accept or Fetch is sent again.
     pub patience_ticks: u64,
@@ -168,7 +169,7 @@ impl Healing {
     }
 
     /// Runs one tick, and returns the messages to send. An acceptor in `reachable` is healed if it
-    /// still lacks slots that were announced as chosen two ticks ago.
+    /// still lacks slots that were announced as chosen two ticks ago, unless its disk is full.
     pub fn tick(&mut self, reachable: &[AcceptorId], input: HealingInput<'_>) -> Vec<HealingAction> {
         self.tick += 1;
         self.unreadable.begin_tick();

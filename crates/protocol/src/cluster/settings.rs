@@ -24,7 +24,7 @@ const MIN_SCRUB_BYTES_PER_S: u64 = 64 << 10;
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The cluster version at which `synod admin form` starts a new cluster.
+    /// The cluster version at which a new cluster starts.
     pub initial_cluster_version: ClusterVersion,
     /// Bytes of memory that a process may use, instead of the limit that the system reports. A flag
     /// or an environment variable can override it.
@@ -159,8 +159,8 @@ impl Settings {
         // leaves space for the largest messages, and for the data that a peer with more memory may
         // have in flight.
         for (key, size, divisor, least_mib) in [
-            // `held_bytes` limits the memory for one user's requests, and clients notice when it is
-            // lowered. So it shrinks only if it exceeds half of the memory.
+            // `held_bytes` limits the memory for one user's requests and watches, and clients
+            // notice when it is lowered. So it shrinks only if it exceeds half of the memory.
             ("held_bytes", &mut tuning.held_bytes, 2, 64),
             ("engine_cache_bytes", &mut tuning.engine_cache_bytes, 16, 8),
             ("retained_bytes", &mut tuning.retained_bytes, 16, 16),

@@ -39,7 +39,8 @@ pub enum AdminCommand {
     #[doc(hidden)]
     BeginImport(Lineage),
     /// Replays revisions of the etcd that is being imported, one per step. It stops at the first
-    /// step that is refused, and returns the number of steps that took effect.
+    /// step that is refused, and returns the number of steps that took effect. If no step has taken
+    /// effect, it returns that refusal instead.
     #[doc(hidden)]
     Follow {
         /// If the store isn't at this revision, the command is refused as `NotEmpty`.
