@@ -100,7 +100,7 @@ pub(crate) struct CallerLimiter {
     jobs: Arc<Semaphore>,
     /// Allows two concurrent password checks, so that one tenant can't starve the logins of others.
     password_checks: Semaphore,
-    /// When the cluster last confirmed that the tenant has permission for at least one key.
+    /// When the tenant last passed the check that it has permission for at least one key.
     authorized_at: Mutex<Option<Instant>>,
 }
 
@@ -156,8 +156,8 @@ impl Limiters {
 }
 
 impl CallerLimiter {
-    /// Whether the cluster has confirmed within the last [`AUTHORIZATION_TTL`] that the tenant has
-    /// permission for at least one key.
+    /// Whether the tenant has passed the check that it has permission for at least one key, within
+    /// the last [`AUTHORIZATION_TTL`].
     pub(crate) fn is_recently_authorized(&self) -> bool {
         lock(&self.authorized_at).is_some_and(|since| since.elapsed() < AUTHORIZATION_TTL)
     }

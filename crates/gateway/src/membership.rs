@@ -337,10 +337,9 @@ impl Membership {
             self.poller.rediscover().await;
         }
 
-        // Another gateway counts as live only after this gateway has seen the heartbeat counter on
-        // its card rise. Just after this gateway has started, no counter has risen yet. A running
-        // gateway that isn't in the cluster file would then be missing from the list. So wait
-        // briefly for its next heartbeat.
+        // A gateway that was already serving when this one started counts as live only after this
+        // gateway has seen the heartbeat counter on its card rise. Until then, it is missing from
+        // the list unless it is in the cluster file. So wait briefly for its next heartbeat.
         let is_unlisted = |card: Member| self.all().iter().all(|member| member.id != card.id);
         while self.poller.awaits_heartbeats() && self.running().any(is_unlisted) {
             sleep(POLL_INTERVAL / 10).await;

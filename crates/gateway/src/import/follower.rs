@@ -318,6 +318,7 @@ impl Follower {
         let fits = self.fits(&actions);
 
         // If the revision deletes exactly the keys of one lease, that lease may have ended in etcd.
+        // Unless Synod had the lease before the import:
         //
         // - If the lease has expired, don't replay the deletes. A client may be renewing the lease
         //   in Synod, and its keys must then stay. So send a step that ends the lease only if no

@@ -56,8 +56,8 @@ impl Following<'_> {
     /// that etcd had at that moment.
     pub(super) async fn run(mut self, signals: &Signals) -> Result<()> {
         // Start the watch at the last copied revision, not at the next one. A compaction at
-        // revision N discards the deletes of revision N, but etcd still accepts a watch that starts
-        // at N. So a watch from the next revision could miss deletes without any error.
+        // revision N may discard the deletes of revision N, but etcd still accepts a watch that
+        // starts at N. So a watch from the next revision could miss deletes without any error.
         //
         // The source may also be a Synod cluster that was restored at the last copied revision. It
         // has no events for that revision, so the watch fails as "compacted". In that case, check
@@ -151,11 +151,12 @@ impl Following<'_> {
         Ok(Target { revision, check_at: Instant::now() + delay })
     }
 
-    /// Returns true if the follower has reached the target revision. Also returns true if the
-    /// follower is below that revision, but etcd has no change that Synod lacks.
+    /// Returns true if the follower has reached the target revision. If the copy isn't exact, also
+    /// returns true once etcd has no change that Synod lacks.
     ///
-    /// etcd's progress notifications would be a simpler test. But before etcd 3.5.13, they can
-    /// arrive ahead of the events that they cover.
+    /// etcd's progress notifications would be a simpler test. But before etcd 3.5.8, they can
+    /// arrive ahead of the events that they cover, and before 3.5.13, a requested one may never
+    /// arrive.
     async fn has_reached(&self, target: &mut Target) -> Result<bool> {
         let own = self.follower.revision();
         if own >= target.revision || Instant::now() < target.check_at {

@@ -1,4 +1,4 @@
-//! Maintains etcd's leases in Synod during a live migration (an import). For each lease in etcd,
+//! Maintains etcd's leases in Synod during a live migration (an import). For each imported lease,
 //! the import grants a *copy* with the same ID in Synod. It keeps the copy alive for as long as the
 //! original exists.
 //!
@@ -162,7 +162,7 @@ pub(super) struct LeaseCopies {
     /// of the copied keys.
     is_whole_store: bool,
     /// The leases that Synod had before the import. The import never ends them, even if etcd has a
-    /// lease with the same ID.
+    /// lease with the same ID. Empty for a resumed import, which treats all leases as its own.
     foreign: BTreeSet<LeaseId>,
     /// The mutex stays locked while a command that contains a `mark` is in flight, so that the mark
     /// can't change meanwhile. Those commands are `Prolong`, and a `Follow` that ends a lease
@@ -251,8 +251,9 @@ impl LeaseCopies {
         Ok(self.is_own(lease) && self.client.granted(lease).await?.is_some_and(|info| info.keys == 0))
     }
 
-    /// Stops maintaining a copy, and revokes it unless a client has attached keys to it. Call this
-    /// only if no key that was copied from etcd is still attached to the copy.
+    /// Stops maintaining a copy, and revokes it unless it is `foreign` or a client has attached
+    /// keys to it. Call this only if no key that was copied from etcd is still attached to the
+    /// copy.
     pub(super) async fn revoke(&self, lease: LeaseId) -> Result<()> {
         if self.is_unused(lease).await? {
             self.client.revoke(lease).await?;
@@ -375,8 +376,9 @@ impl LeaseCopies {
         Ok(self.client.administer_for_number(&command).await?.value)
     }
 
-    /// Ends each copy that has no keys and whose original is gone. The original is gone if it has
-    /// ended in etcd, or if etcd has granted its ID again with a different TTL.
+    /// Ends the copies that have no keys and whose originals are gone. An original is gone if it
+    /// has ended in etcd, or if etcd has granted its ID again with a different TTL. If the original
+    /// has expired, and the copy is held or `Prolong` is unavailable, the copy is only released.
     pub(super) async fn end_unused(&self, has_keys: impl Fn(LeaseId) -> bool) -> Result<()> {
         let revoked =
             self.select(|id, copy| (copy.fate == Fate::Revoked || copy.is_outdated) && !has_keys(id)).await;
@@ -456,8 +458,8 @@ impl LeaseCopies {
     }
 
     /// Keeps the copies alive without `Prolong`, by renewing those that have been idle for two
-    /// fifths of their TTL. A holder renews after a third of the TTL, which is sooner. So the
-    /// import renews only the copies that aren't held.
+    /// fifths of their TTL. A holder usually renews after a third of the TTL, which is sooner. So
+    /// the import normally renews only the copies that aren't held.
     async fn renew_idle(&self) {
         let listed = match self.client.leases().await {
             Err(error) if error.is_retryable() => return,

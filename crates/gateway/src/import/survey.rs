@@ -1,5 +1,5 @@
-//! The survey: a check that runs before a resumed import from etcd changes anything. It makes sure
-//! that copying etcd's keys again wouldn't undo a write that a client has made in Synod.
+//! The survey: a check that runs before an import copies etcd's keys again, for example when it is
+//! resumed. It makes sure that the copy wouldn't undo a write that a client has made in Synod.
 //!
 //! A *record* is a key's value, lease and revisions. Synod's record doesn't show whether a client
 //! or an earlier import wrote it. It isn't even certain that the earlier import read from the same
@@ -36,9 +36,9 @@ use crate::etcd_client::{EtcdClient, etcd_key_range};
 
 /// If a watch is silent for this long, it is assumed to have delivered all of etcd's history.
 const HISTORY_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// An import that can't preserve etcd's revision numbers first raises Synod's revision to a billion
-/// above etcd's. If a Synod revision exceeds etcd's by at least this gap, it is assumed to have
-/// been raised in that way.
+/// An import that can't preserve etcd's revision numbers first tries to raise Synod's revision to a
+/// billion above etcd's. If a Synod revision exceeds etcd's by at least this gap, it is assumed to
+/// have been raised in that way.
 const RAISED_REVISION_GAP: i64 = 500_000_000;
 
 /// A change that copying the keys would make, and that might undo a client's write. Each `value` is

@@ -176,9 +176,9 @@ impl RangeCursor {
         });
 
         // A plain read keeps all records, so they can point into the learner's reply instead of
-        // being copied. A filtered or sorted read needs only some records. It sends its filters,
-        // order and limit to the learner as a *selection*, so that the learner can omit the other
-        // records.
+        // being copied. A filtered or sorted read needs only some records. It usually sends its
+        // filters, order and limit to the learner as a *selection*, so that the learner can omit
+        // the other records.
         let list = if is_limited && is_key_order(&self.request) {
             list.sharing_frames()
         } else if self.request.count_only || limits_before_sorting(&self.request) {

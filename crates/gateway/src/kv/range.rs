@@ -33,8 +33,8 @@ use crate::limits::response_budget::Share;
 
 /// Maximum bytes of keys and values in a response that is collected in memory.
 const MAX_BYTES: usize = 512 << 20;
-/// A response is *long* if it has more pages than this. A shorter response is buffered completely
-/// before it is sent.
+/// A Range response is *long* if it has more pages than this. If memory allows, a shorter response
+/// is buffered completely before it is sent.
 const BUFFERED_PAGES: Cap<usize> = Cap::size(8, 1..=2);
 /// The number of further pages that a long Range response buffers if memory allows. Buffered pages
 /// don't have to be read twice (see `long_response`).

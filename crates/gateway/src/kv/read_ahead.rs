@@ -1,7 +1,8 @@
 //! Reads a transaction's short ranges concurrently, so that they share round trips.
 //!
 //! This is only an optimization. If a range turns out to be long, or its read fails, the
-//! transaction reads the range again in the usual way, which also reports any error.
+//! transaction reads the range again in the usual way, which also reports any error. Only an outage
+//! is reported immediately.
 
 use std::collections::VecDeque;
 

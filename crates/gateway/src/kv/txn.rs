@@ -202,8 +202,8 @@ impl CallContext {
             if !is_guarded {
                 return Ok(TxnResponse { header, succeeded, responses });
             }
-            // If a prefetched key has changed since it was read, its guard fails and there is no
-            // response. The loop then retries.
+            // If a guard fails, because the value or lease that a put keeps may have changed, there
+            // is no response. The loop then retries.
             if let Some(ResponseOp { response: Some(Response::ResponseTxn(inner)) }) = responses.pop() {
                 return Ok(TxnResponse { header, ..inner });
             }

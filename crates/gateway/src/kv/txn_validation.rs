@@ -59,7 +59,8 @@ fn validate_lists(request: &TxnRequest, max_ops: usize) -> Result<(), EtcdError>
 }
 
 /// Returns the keys that a list of operations may put, and the ranges that it may delete. Rejects a
-/// list that may put a key twice, or put a key in a deleted range.
+/// list that may put a key twice, or put a key in a deleted range. As in etcd, a put in a nested
+/// transaction isn't checked against the deletes of later nested transactions.
 fn write_set(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, DeletedRanges), EtcdError> {
     let duplicate_key = || EtcdError::invalid("duplicate key given in txn request");
     let (mut put, mut deleted) = (BTreeSet::new(), DeletedRanges::default());

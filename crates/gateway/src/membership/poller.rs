@@ -12,9 +12,10 @@
 //!
 //! The Raft term in responses is the round of the leader's ballot plus one, because etcd's first
 //! leader has term 2. Clients such as Patroni consider a response stale if it has an old term, and
-//! trust it otherwise. A response with a new term must therefore include all earlier writes. So the
-//! term rises only after a probe has raised the high-water mark. A cluster that was loaded from
-//! etcd or from a backup adds an offset, so that its terms continue above the old terms.
+//! trust it otherwise. A response with a new term must therefore include all earlier writes. So
+//! once a term is known, it rises only after a probe has raised the high-water mark. A cluster that
+//! was loaded from etcd or from a backup adds an offset, so that its terms continue above the old
+//! terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -88,7 +89,8 @@ struct Heartbeat {
 pub(crate) struct Card {
     /// An encoded `Member`, followed by Synod's own fields.
     pub(crate) bytes: Bytes,
-    /// Whether the card's heartbeat shows that the gateway is serving.
+    /// Whether the card's heartbeat shows that the gateway is serving. Always true if the card has
+    /// no counter.
     pub(crate) is_serving: bool,
     /// Whether the gateway has served before, but no recent heartbeat from it has been seen.
     pub(crate) is_stale: bool,
@@ -735,9 +737,10 @@ impl Polls<'_> {
 
 impl PollHandler for Polls<'_> {
     async fn poll(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
-        // Don't poll a process that belongs to no cluster yet, because the card contains signing
-        // keys. The process may later join another cluster, which must not get those keys. (Rule
-        // S13 ties a process to a cluster only once the process has data.)
+        // Once the cluster is known, don't poll a process that belongs to no cluster yet, because
+        // the card contains signing keys. The process may later join another cluster, which must
+        // not get those keys. (Rule S13 ties a process to a cluster only once the process has
+        // data.)
         if connection.profile().is_none() && self.poller.reports.borrow().last_cluster.is_some() {
             return Err(RpcError::Closed);
         }
