@@ -52,7 +52,8 @@ pub struct Acceptor {
     free_space: FreeSpace,
     /// The known corruption of the journal.
     corruption: Corruption,
-    /// Each proposer's latest probe, which is answered again whenever the answer changes.
+    /// The latest probes of quiescent proposers, which are answered again whenever the answer
+    /// changes.
     probes: StandingProbes,
 }
 

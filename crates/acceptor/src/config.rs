@@ -14,7 +14,7 @@ pub struct Config {
     /// The leader of the promised ballot counts as silent after this many milliseconds without a
     /// message.
     pub election_timeout_ms: u64,
-    /// Maximum bytes of values in one chunk of a `Promise` or `Fetched` reply.
+    /// A chunk of a `Promise` or `Fetched` reply ends once its values reach this many bytes.
     pub chunk_bytes: u64,
     /// Bytes of values that stay cached in memory after they have been written to disk.
     pub cache_bytes: u64,

@@ -9,8 +9,8 @@
 //! 3. Those acceptors report the stored positions in Phase 1 and in quorum reads.
 //!
 //! The proposer or learner that counts such replies checks all disks. An acceptor checks only its
-//! own disk. If it finds a rollback, it records that fact permanently. Otherwise new records would
-//! raise its position again, and hide the rollback.
+//! own disk. From cluster version 3 on, it permanently records a rollback that it finds, unless its
+//! disk is full. Otherwise new records would raise its position again, and hide the rollback.
 //!
 //! A delayed Promise carries an old position, but it never makes an intact disk look rolled back.
 //! Suppose that a2 promises ballot 7 at position 500, and its Promise is delayed. The other
@@ -85,8 +85,7 @@ impl OwnPosition {
 
     /// Returns this disk's position for `check`, which compares it with the position that other
     /// processes remember. From cluster version 3 on, this is the reported position. Below version
-    /// 3, it is the unrounded number of records, which is safe to use because it isn't sent to any
-    /// process.
+    /// 3, it is the unrounded number of records.
     pub(crate) fn for_check(self, head: &Head) -> DiskPosition {
         self.exact.map_or(DiskPosition { position: head.position, ..head.disk() }, |_| self.of(head))
     }

@@ -1,8 +1,8 @@
 //! The acceptor's failure detector, which determines whether the leader is silent. "The leader"
 //! here is the proposer of the ballot that this acceptor has promised.
 //!
-//! Proposers ask for this with pre-vote probes, and campaign only if a quorum reports silence. A
-//! wrong answer can cause or delay an election, but can't affect safety.
+//! Proposers ask for this with pre-vote probes, and normally campaign only if a quorum reports
+//! silence. A wrong answer can cause or delay an election, but can't affect safety.
 //!
 //! On a congested link, the leader's heartbeats wait behind its large messages. So the leader also
 //! counts as alive during a *transfer*: a message to or from the leader that is still incomplete,
@@ -113,8 +113,8 @@ impl FailureDetector {
     }
 
     /// Marks the leader as silent at once when its connection closes, because its process has
-    /// exited or the network has failed. If the leader reconnects promptly, its next message clears
-    /// the mark before an election can begin.
+    /// exited or the network has failed. If the leader reconnects promptly, its next message
+    /// usually clears the mark before an election can begin.
     pub(crate) fn on_leader_disconnect(&mut self, effects: &mut Out) {
         self.is_silent = true;
         effects.cancel_timer(Timer::LeaderSilent);

@@ -1,4 +1,4 @@
-//! Standing probes: an acceptor remembers each proposer's latest pre-vote probe, and replies to it
+//! Standing probes: an acceptor remembers a proposer's latest pre-vote probe, and replies to it
 //! again whenever the answer changes.
 //!
 //! This lets proposers probe rarely while the leader is healthy, and still learn immediately when

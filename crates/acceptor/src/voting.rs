@@ -225,7 +225,8 @@ impl Voting {
         effects.persist(record);
     }
 
-    /// This acceptor's disk and its position, which identify the voter in every reply.
+    /// This acceptor's disk and its position, which identify the voter in a promise, a vote or the
+    /// answer to a quorum read.
     fn disk(&self) -> DiskPosition {
         self.position.of(self.durable.head())
     }

@@ -20,7 +20,7 @@ const LIST_LIMIT: u64 = 100;
 pub enum Service {
     /// A session with a Synod cluster.
     Synod(Client),
-    /// A connection to an etcd member.
+    /// A connection that uses etcd's API, to etcd or to a Synod gateway.
     Etcd(Connection),
     /// A client of the *bare pipeline*, a mock system that only sends and syncs the bytes of puts.
     Bare(Bare),

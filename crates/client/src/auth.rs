@@ -148,7 +148,7 @@ impl Client {
     }
 
     /// Reads all users and roles, with their permissions. A client that acts on behalf of a user
-    /// sees only that user.
+    /// sees only that user and that user's roles, unless the user has the role `root`.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {

@@ -2,8 +2,8 @@
 //! clients.
 //!
 //! A task lists the keys, and then watches them from the list's revision. It lists them again if
-//! the watch falls so far behind that the changes have left the history. All changes of one
-//! revision become visible together.
+//! the watch fails, for example because it has fallen so far behind that the changes have left the
+//! history. All changes of one revision become visible together.
 //!
 //! A silent watch doesn't prove that nothing has changed. So once per second, the task *confirms*
 //! the copy with a linearizable read of the cluster's revision. Once the watch has reached that

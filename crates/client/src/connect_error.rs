@@ -19,8 +19,8 @@ pub enum ConnectError {
     /// connections.
     #[error("{0}")]
     Mismatch(String),
-    /// No cluster was reached in time. The message gives the reason: no address responded, the
-    /// cluster isn't formed, or its members aren't at their advertised addresses.
+    /// No cluster was reached in time. The message gives the reason. For example, no address
+    /// responded, the cluster isn't formed, or its members aren't at their advertised addresses.
     #[error("{0}")]
     Unreachable(String),
 }

@@ -1,7 +1,7 @@
 //! Repairs a corrupt journal while the acceptor runs. The repair consists of waiting until log
 //! truncation has dropped the corrupt segment (one of the journal's files).
 //!
-//! A running acceptor reads its journal only for the values of older votes, because it has
+//! A running acceptor needs to read its journal only for the values of older votes, because it has
 //! everything else in memory. What happens if such a value is corrupt depends on its slot:
 //!
 //! - In the held prefix, the acceptor can do without the value. The slot is chosen, and promises

@@ -48,8 +48,9 @@ impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
     }
 
     fn is_exhausted(&self) -> bool {
-        // `full` alone isn't enough. It is set only when preallocating a segment fails, and that
-        // isn't attempted while the next segment is ready. So check the disk's free space too.
+        // `full` alone isn't enough. After the start, it is set only when preallocating a segment
+        // fails, and that isn't attempted while the next segment is ready. So check the disk's free
+        // space too.
         let cannot_grow = self.full || self.journal.growth_bytes() < self.options.segment_bytes;
         cannot_grow
             && matches!(

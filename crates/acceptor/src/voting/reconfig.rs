@@ -1,8 +1,9 @@
 //! The acceptor's rules for reconfiguration and log truncation, which extend those of `voting.rs`.
 //!
 //! An acceptor votes for the next roster in the same way as for a value (rule M2 of the
-//! specification). It refuses a ballot below its promise, and votes for only one roster per ballot.
-//! The proposer's `reconfig.rs` and `truncation.rs` describe both protocols in full.
+//! specification). It refuses a ballot below its promise. In one ballot, it votes for only one
+//! successor of a given roster. The proposer's `reconfig.rs` and `truncation.rs` describe both
+//! protocols in full.
 
 use synod_protocol::role::Effects;
 use synod_protocol::{Ballot, Rosters, Slot};

@@ -1,7 +1,8 @@
 //! Measures the throughput of an aged or degraded cluster, relative to a fresh cluster. A
 //! *condition*, such as a dead acceptor or many keys, is set up in a cluster of its own. That
 //! cluster and the fresh one are measured alternately, so that changes in the machine's speed
-//! affect both. While one is measured, the other is paused. The experiment only reports percentages
+//! affect both. While one is measured, the other is paused. (`Condition::CatchingUp` instead
+//! compares one cluster before and during a learner's catch-up.) The experiment reports percentages
 //! of the fresh cluster's throughput, and has no threshold for passing.
 //!
 //! A slow disk is imitated by pausing an acceptor's process for 20 ms out of every 25 ms. This has

@@ -1,8 +1,8 @@
 //! Measures the disk engine with ten times more data than memory.
 //!
-//! `RLIMIT_DATA` limits each learner's memory to a tenth of the data. The learners' files are also
-//! evicted from the page cache ten times a second, so that reads really go to the disk. Neither
-//! requires root privileges.
+//! `RLIMIT_DATA` limits each learner's memory to a tenth of the data, or to 200 MB if that is more.
+//! The learners' files are also evicted from the page cache ten times a second, so that reads
+//! really go to the disk. Neither requires root privileges.
 //!
 //! The experiment first measures each kind of request, and a watch. Then a few background clients
 //! send puts continuously. Their throughput and latency show the impact of a backup, large deletes,

@@ -1,6 +1,6 @@
 //! Measures the impact of reconfiguration on clients. All acceptors, learners and proposers are
-//! replaced one by one, acceptors are removed and added, and every process moves to another
-//! address.
+//! replaced one by one, and every process moves to another address. If there are more than three
+//! acceptors, two are also removed, and two are added.
 //!
 //! The load consists only of puts. Before each reconfiguration, the load is measured on the
 //! undisturbed cluster, as a baseline.

@@ -1,5 +1,5 @@
-//! A *bare pipeline*: a mock system that sends the same messages and does the same syncs as Synod
-//! does for a put, and nothing else. Its throughput is an upper bound on what this machine allows.
+//! A *bare pipeline*: a mock system that imitates the messages and syncs of Synod's puts, and does
+//! nothing else. Its throughput is an upper bound on what this machine allows.
 //!
 //! A leader sends bytes to a quorum of acceptors. They write the bytes durably, and reply with the
 //! total number of bytes that they have written. Then one learner gets the bytes, and replies to

@@ -142,7 +142,8 @@ impl Synod {
         self.ports.relocate(node_id(kind, id)?)
     }
 
-    /// Writes the members of `rosters` to the cluster file, as `synod admin members --toml` does.
+    /// Updates the cluster file with the members of `rosters`. The result is the file that
+    /// `synod admin members --toml` prints.
     ///
     /// # Errors
     /// If the file can't be read or written.

@@ -60,7 +60,7 @@ pub(super) enum Event {
     Down(DownReason),
     /// The client's roster may be stale: the peer knows a newer one, or can't be reached.
     StaleRoster,
-    /// The peer has learned of a reconfiguration.
+    /// The peer reports the cluster's members, for example after a reconfiguration.
     Members(Box<Members>),
 }
 

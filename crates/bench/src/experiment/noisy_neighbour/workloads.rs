@@ -1,5 +1,5 @@
 //! The loads of the noisy-neighbour experiment, with which one tenant tries to overload a cluster.
-//! Each load repeats its requests, many at once, whether or not they succeed.
+//! Each load repeats its requests, usually many at once, whether or not they succeed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -293,8 +293,8 @@ async fn lease_keys(member: &Member, n: usize) -> Result<Cost> {
 async fn revoke(member: &Member, n: usize) -> Result<Cost> {
     fill_lease(member, n).await?;
 
-    // Synod removes most of the keys after it has replied. To include that work, measure until a
-    // watch sees the deletion of the last key.
+    // If the lease is large, Synod removes most of its keys after it has replied. To include that
+    // work, measure until a watch sees the deletion of the last key.
     let mut last = open_watches(member, vec![watch(get(key(KEYS, n - 1)))]).await?;
     receive(&mut last, 1).await?;
     let work = async {
