@@ -2,7 +2,7 @@
 //! process's status, health or trace events, for a step of formation, and for a reconfiguration.
 //!
 //! Many of these requests are *control messages* (`Control`), which the oldest releases don't
-//! support. So the functions check the process's protocol version first.
+//! support. So most of those functions check the process's protocol version first.
 
 use std::io;
 use std::net::SocketAddr;

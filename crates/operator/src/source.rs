@@ -92,9 +92,9 @@ impl Source {
         Source { prefers_intact: true, ..self.with_observers() }
     }
 
-    /// Adopts members that the caller has discovered, if they are newer. `Source` itself repeats
-    /// the discovery only after a failure. By then, all members that it knows may have been
-    /// replaced, and it would have nobody to ask.
+    /// Adopts members that the caller has discovered, if they are newer. `fetch` itself repeats the
+    /// discovery only after a failure. By then, all members that it knows may have been replaced,
+    /// and it would have nobody to ask.
     pub(crate) fn learn_members(&mut self, cluster: &ScopedCluster) {
         if cluster.members > self.cluster.members {
             self.cluster = cluster.clone();

@@ -2,8 +2,9 @@
 //! I14 of the specification).
 //!
 //! A refusal guarantees that no command of the proposal was assigned a slot. So the client can
-//! retry, and no command takes effect twice (rule S9). In the following cases, the client gets the
-//! reply `Busy`, and retries after a pause:
+//! retry, and no command takes effect twice (rule S9). Once the fair queue has split a proposal, no
+//! refusal is sent for its pieces. Otherwise, the client gets the reply `Busy` in the following
+//! cases, and retries after a pause:
 //!
 //! * No Phase-2 quorum of acceptors has free disk space (`progress.rs`).
 //! * The learners can't take more commands (`subscribers.rs`).

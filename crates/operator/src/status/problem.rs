@@ -86,8 +86,8 @@ pub struct Problem {
     pub nodes: Vec<String>,
     /// A human-readable description.
     pub text: String,
-    /// The advice for the operator. It is `None` if the description includes the advice, or if the
-    /// problem will resolve itself.
+    /// The advice for the operator, if there is any. For example, it is `None` if the description
+    /// includes the advice, or if the problem will resolve itself.
     pub remedy: Option<String>,
 }
 

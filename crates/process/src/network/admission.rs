@@ -10,6 +10,9 @@
 //!   its ID is already connected. Otherwise a caller could close a guest's connection by claiming
 //!   that guest's ID.
 //!
+//! With TLS, an acceptor also admits a proposer that it doesn't list yet, under the guests'
+//! connection limit and ID check.
+//!
 //! A refused caller is sent the reason, which contains only information that is public anyway. The
 //! details go to this process's log. A caller whose hello names another cluster is refused (rule
 //! S12: each process knows which cluster it belongs to).

@@ -2,10 +2,12 @@
 //! leader is silent. This has the same purpose as Raft's PreVote (Ongaro's dissertation, 2014): it
 //! keeps the leadership stable (rule I15 of the specification).
 //!
-//! The acceptors serve as the failure detector. A proposer campaigns only when a Phase-1 quorum of
-//! them reports that the leader is silent. So a proposer that can't reach a quorum can't depose a
-//! working leader. Acceptors report only whether the leader is silent, not for how long, because
-//! they have a timer but no clock.
+//! The acceptors serve as the failure detector. A proposer normally campaigns only when a Phase-1
+//! quorum of them reports that the leader is silent. So a proposer that can't reach a quorum can't
+//! depose a working leader. Acceptors report only whether the leader is silent, not for how long,
+//! because they have a timer but no clock.
+//!
+//! The pre-vote is skipped by the successor in a handover, and by a leader that runs Phase 1 again.
 //!
 //! A *tick* in this file is a period of about 100 ms by default. `handover.rs` sets its timer.
 
