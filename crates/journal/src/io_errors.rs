@@ -1,5 +1,5 @@
-//! Classification of I/O errors, and retries of transient errors. The journal, the storage engines,
-//! the daemons and the gateway all use this module.
+//! Classification of I/O errors, and retries of transient errors. The journal, the storage engines
+//! and the daemons all use this module.
 //!
 //! An error from the operating system never proves corruption. Only bytes that were actually read
 //! can prove it.

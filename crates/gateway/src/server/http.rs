@@ -16,8 +16,8 @@ pub(crate) fn text_response(code: StatusCode, content_type: &'static str, text: 
     respond(code, content_type, Body::new(Full::new(Bytes::from(text))))
 }
 
-/// Builds a streamed JSON response, whose next frame is produced only after the previous frame has
-/// been written.
+/// Builds a streamed JSON response. In HTTP/2, its next frame is produced only after the previous
+/// frame has been written.
 pub(crate) fn paced_response(body: Body) -> Response<Body> {
     let mut response = respond(StatusCode::OK, "application/json", body);
     response.extensions_mut().insert(Paced);

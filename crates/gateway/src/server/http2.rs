@@ -1,10 +1,10 @@
 //! Serves HTTP/2 connections with the h2 crate, and sets h2's limits to suit the traffic of etcd
 //! clients.
 //!
-//! h2 is used directly because hyper's server doesn't expose its limits or its flow control. The
-//! [inbox](super::inbox), which buffers a request's unread body, needs both. Each RPC has its own
-//! task, which is cancelled if the client resets the stream or the connection ends. The connection
-//! limits are documented in `deploy/docs/etcd.md`.
+//! h2 is used directly because hyper's server exposes neither h2's limit on unread frames nor
+//! manual flow control. The [inbox](super::inbox), which buffers a request's unread body, needs
+//! both. Each RPC has its own task, which is cancelled if the client resets the stream or the
+//! connection ends. The connection limits are documented in `deploy/docs/etcd.md`.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -42,7 +42,7 @@ use crate::server::unread;
 const STREAM_WINDOW_BYTES: u64 = 1 << 20;
 /// A connection's window is this many times as large as a stream's, so an RPC that reads nothing
 /// doesn't block the others. With a small memory quota, both windows shrink so that the
-/// connection's window fits into the quota.
+/// connection's window fits into the quota, but a stream's window keeps at least 64 KiB.
 const WINDOWS_PER_CONNECTION: u32 = 16;
 /// Maximum size of a request's headers. For comparison, a token has about 200 bytes.
 const MAX_HEADER_BYTES: u32 = 16 << 10;
@@ -55,8 +55,8 @@ const RESET_DURATION: Duration = Duration::from_secs(10);
 
 /// Maximum number of concurrent RPCs on a connection, given the per-tenant memory quota
 /// `held_bytes`. A client that reaches this maximum silently queues its further RPCs, whereas a
-/// client that reaches the quota gets an error. The error is preferable, so the maximum is twice
-/// the number of RPCs that fit into the quota.
+/// client that reaches the quota gets an error. The error is preferable, so the maximum is normally
+/// twice the number of RPCs that fit into the quota.
 pub(crate) fn max_calls(held_bytes: u64) -> u32 {
     (held_bytes / SMALL_MESSAGE_BYTES as u64 * 2).clamp(1 << 10, 1 << 20) as u32
 }

@@ -1,5 +1,5 @@
 //! Converts a watch's events into `WatchResponse` messages, and splits them at the same points as
-//! etcd does.
+//! etcd does. Unlike etcd, it also splits a huge response if the client hasn't asked for fragments.
 
 use bytes::Bytes;
 use prost::Message;
@@ -19,7 +19,7 @@ const MAX_REVISIONS: usize = 1_000;
 /// The size limit of a response if the client has set `fragment` in its watch request. It equals
 /// etcd's request size limit plus etcd's allowance for gRPC overhead.
 const FRAGMENT_BYTES: Cap<usize> = Cap::size(2 << 20, 1..=200);
-/// The size limit of a response for all other clients, which accept messages of up to 4 MiB.
+/// The size limit of a response for all other clients. By default, gRPC clients accept 4 MiB.
 const RESPONSE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=400);
 /// If a batch of events needs at most this much memory, it is encoded once for all watchers that
 /// receive it. Such a batch is small enough for one response.
