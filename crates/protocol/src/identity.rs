@@ -121,7 +121,8 @@ impl Introduction {
     }
 }
 
-/// A compact summary of a cluster's members: one hash of all members, and a hash of each address.
+/// A compact summary of a cluster's members: one hash of all members, and a hash of each address,
+/// for at most `MAX_INTRODUCED` nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     members: u64,

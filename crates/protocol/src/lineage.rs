@@ -24,13 +24,13 @@ const MARK_MASK: u64 = u64::MAX << 44;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Stage {
-    /// The cluster has never been written to or loaded, and serves its empty store.
+    /// No key has ever been written, and the cluster was never loaded. It serves its empty store.
     New,
     /// The cluster was formed in order to be loaded, but the load hasn't begun.
     AwaitingLoad,
     /// The cluster is being loaded by the restore with this id.
     Loading(u64),
-    /// The cluster has been written to, or its restore has finished.
+    /// A key has been written, or the cluster's restore has finished.
     Serving,
 }
 

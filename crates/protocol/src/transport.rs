@@ -10,9 +10,9 @@
 //! process and, with [`Control::Receiving`](crate::Control::Receiving), to the sender.
 //!
 //! Both ends then know that a *transfer* is under way on their connection. During a transfer, the
-//! peer counts as alive, and no message or request to it is repeated, because TCP will deliver the
-//! first copy. On a fast link, frames arrive whole, so there are no transfers. Safety doesn't
-//! depend on this mechanism.
+//! peer counts as alive, and messages and requests to it normally aren't repeated, because TCP will
+//! deliver the first copy. On a fast link, frames arrive whole, so there are no transfers. Safety
+//! doesn't depend on this mechanism.
 //!
 //! # Quiescence
 //!

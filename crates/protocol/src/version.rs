@@ -37,7 +37,7 @@ impl ClusterVersion {
     pub const V5: ClusterVersion = ClusterVersion(5);
     /// The version of release 0.1.4.
     pub const V6: ClusterVersion = ClusterVersion(6);
-    /// The newest version that this release supports. A new cluster begins with it.
+    /// The newest version that this release supports. By default, a new cluster begins with it.
     pub const NEWEST: ClusterVersion = ClusterVersion::V6;
 
     /// The version with this number, which may be newer than [`ClusterVersion::NEWEST`].

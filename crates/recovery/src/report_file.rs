@@ -34,7 +34,7 @@ pub(crate) struct Facts {
     pub(crate) checksum: u64,
     /// The old cluster's id.
     pub(crate) cluster: Option<ClusterId>,
-    /// The earlier clusters from which the old cluster descends.
+    /// The earlier clusters that the old cluster has replaced through disaster recoveries.
     pub(crate) predecessors: Predecessors,
     /// The report's statements about which writes are certain and which may be missing. Reports of
     /// releases up to 0.1.3 have no JSON, so the statements are parsed from their text. This is

@@ -1,9 +1,9 @@
 //! Rollback detection for the acceptors' disks (safety rule S12).
 //!
 //! A disk that is restored from an old copy has forgotten votes. So each acceptor reports its disk
-//! position, which is the number of records that it has synced, and other processes remember the
-//! highest position of each disk. A disk that reports 400 after it has reported 500 isn't counted
-//! in any quorum.
+//! position, which is the number of records that it has synced, rounded down. Other processes
+//! remember the highest position of each disk. A disk that reports 400 after it has reported 500
+//! isn't counted in any quorum.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! The messages of a membership change: the request that `synod admin change` sends to the leader,
-//! and the leader's reply.
+//! The messages of a membership change: the request that `synod admin change` or a member sends to
+//! the leader, and the leader's reply.
 //!
-//! The command repeats the request until the reconfiguration is done. The request is idempotent, so
+//! The sender repeats the request until the reconfiguration is done. The request is idempotent, so
 //! no state about it needs to be kept, and any operator can finish a change that another operator
 //! began.
 

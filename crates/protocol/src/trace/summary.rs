@@ -51,7 +51,7 @@ pub enum MessageSummary {
     Settle { slot: Slot },
     /// An acceptor's disk is full, so it casts no new votes.
     Full { ballot: Ballot },
-    /// A client proposes commands.
+    /// A client or a learner proposes commands.
     Propose,
     /// Commands that a learner should forward to the leader.
     Forward,
@@ -79,7 +79,7 @@ pub enum MessageSummary {
     SnapshotFetch,
     /// A chunk of the snapshot at this slot.
     SnapshotChunk { slot: Slot },
-    /// The learner has no such snapshot.
+    /// The learner has no such snapshot, or won't send it.
     NoSnapshot,
     /// Learners compare their state hashes.
     Chains,
@@ -88,11 +88,11 @@ pub enum MessageSummary {
     Rosters { number: u64, ballot: Option<Ballot> },
     /// The journal positions of the acceptors' disks.
     Reached { ballot: Ballot },
-    /// An operator requests a reconfiguration to the roster of this number.
+    /// Requests a reconfiguration to the roster of this number.
     Change { number: u64 },
     /// The progress of a reconfiguration.
     Changes,
-    /// An operator forms the cluster.
+    /// Asks an acceptor to take part in forming the cluster.
     Form,
     /// The progress of the formation.
     Formed,
@@ -104,7 +104,8 @@ pub enum MessageSummary {
 
 /// A message that can be summarized for a trace.
 pub trait Summarize {
-    /// Calls `emit` with the message's summary: once, or once for each run of consecutive slots.
+    /// Calls `emit` with the message's summary: usually once, or once for each run of consecutive
+    /// slots.
     fn brief(&self, emit: &mut impl FnMut(MessageSummary));
 }
 

@@ -98,8 +98,8 @@ pub struct Members {
 }
 
 impl Members {
-    /// Checks whether `synod admin recover` created this cluster from `old`. If so, returns the
-    /// message that explains why a member of `old` must stop.
+    /// Checks whether a disaster recovery, such as `synod admin recover`, created this cluster from
+    /// `old`. If so, returns the message that explains why a member of `old` must stop.
     pub fn supersedes(&self, old: ClusterId) -> Option<String> {
         let new = self.cluster.filter(|new| *new != old)?;
         let roster = &self.rosters.now;
@@ -177,8 +177,9 @@ pub enum HandshakeRefusal {
         /// The node that the caller wanted to reach.
         expected: NodeId,
     },
-    /// The caller isn't a member, so the process doesn't serve it. If both fields are equal, the
-    /// meaning is different: the dialed role has stopped, although its server is running.
+    /// The process doesn't serve the caller, for example because the caller isn't a member, or its
+    /// release is too old. If both fields are equal, the meaning is different: the dialed role has
+    /// stopped, although its server is running.
     #[error("{}", not_served_message(*refused_by, *from))]
     NotServed {
         /// The process that refused.

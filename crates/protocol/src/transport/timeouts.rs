@@ -46,13 +46,13 @@ pub const MAX_DISK_DELAY: Duration = Duration::from_millis(2 * MAX_ROUND_TRIP_MS
 /// stopped. This doesn't apply to a change that can no longer be aborted.
 #[doc(hidden)]
 pub const UNREQUESTED_CHANGE: Duration = Duration::from_secs(3);
-/// How long a joining member waits after it has failed to be admitted. Other membership changes can
-/// proceed during this pause.
+/// How long a member waits after it has failed to join, or to replace its disk. Other membership
+/// changes can proceed during this pause.
 #[doc(hidden)]
 pub const JOIN_RETRY: Duration = Duration::from_secs(6);
-/// A member is reported as unhealthy only after a role has been stuck for this long, or its
-/// acceptor's vote hasn't counted for this long. The grace period keeps an election or a slow sync
-/// from being reported as a health problem.
+/// A stuck role, or an acceptor whose vote doesn't count, makes its member unhealthy only after
+/// this long. The grace period keeps an election or a slow sync from being reported as a health
+/// problem.
 #[doc(hidden)]
 pub const HEALTH_GRACE: Duration = Duration::from_secs(3);
 
@@ -119,8 +119,7 @@ impl RoundTrips {
 /// Timeouts and intervals, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timeouts {
-    /// The interval between a leader's heartbeats to the acceptors, when it has nothing else to
-    /// send.
+    /// The interval between a leader's heartbeats to the acceptors.
     pub heartbeat_ms: u64,
     /// The time without a message after which an acceptor considers its leader silent. A new leader
     /// has the same time to hear from a quorum.
@@ -131,7 +130,8 @@ pub struct Timeouts {
     pub step_down_ms: u64,
     /// The longest random delay between finding the leader silent and running Phase 1.
     pub election_jitter_ms: u64,
-    /// The interval between two pre-vote rounds of a proposer that isn't the leader.
+    /// The interval between two pre-vote rounds of a proposer that isn't the leader. A quiescent
+    /// proposer waits longer.
     pub probe_ms: u64,
     /// The time after which an unanswered `Prepare`, `Accept`, `QuorumRead` or `SnapshotFetch` is
     /// sent again.
@@ -139,7 +139,7 @@ pub struct Timeouts {
     /// The interval between two rounds of healing, in which the leader sends acceptors the slots
     /// that they missed.
     pub heal_ms: u64,
-    /// The interval at which a learner repeats its subscription.
+    /// The interval at which a learner repeats its subscription. A quiescent learner waits longer.
     pub subscribe_ms: u64,
     /// The time after which a learner asks for a missing slot, or asks another source if a `Fetch`
     /// isn't answered.
