@@ -23,7 +23,8 @@ const BUFFER_BYTES: usize = 8 << 10;
 /// The header that the leader puts before a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct BatchHeader {
-    /// Microseconds since 1970 on the leader's clock; 0 if unknown. No command depends on it.
+    /// Microseconds since 1970 on the leader's clock; 0 if unknown. From cluster version 6 on, the
+    /// ids of new sessions depend on it.
     pub time_us: u64,
     /// The cluster version, as the leader knew it.
     pub rules: BatchVersion,
