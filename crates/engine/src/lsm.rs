@@ -1,7 +1,7 @@
 //! The disk engine: [`DiskStorage`] implements [`Storage`](synod_store::Storage) on an LSM tree.
 //! The tree comes from the crate `lsm-tree`, which is a part of the fjall database.
 //!
-//! The engine writes to disk only in checkpoints. Between them, writes collect in memory, in an
+//! The engine stores new data only in checkpoints. Between them, writes collect in memory, in an
 //! *overlay*, which plays the part of a memtable. A checkpoint *freezes* the overlay, and the state
 //! machine continues with a new, *live* one. A read tries the live overlay, then the frozen one,
 //! and then the tree.
@@ -17,13 +17,13 @@
 //! either the old checkpoint or the new one. `lsm-tree` doesn't verify all of its checksums, so
 //! `manifest.rs` does that before the tree is opened.
 //!
-//! There is one exception to writing only in checkpoints. A peer's snapshot may be larger than
-//! memory, so its keys are *spilled* into a new tree as they arrive. That tree holds no valid state
-//! until its first checkpoint is written, and [`open`] clears it after a crash.
+//! A new tree is an exception to storing data only in checkpoints. A peer's snapshot may be larger
+//! than memory, so its keys are *spilled* into a new tree as they arrive. That tree holds no valid
+//! state until its first checkpoint is written, and [`open`] clears it after a crash.
 //!
 //! Each block of the tree has a checksum, and so has each *record* (a key's value and revisions),
-//! so a corrupt value is never served. If a read finds corruption, the process leaves a marker file
-//! and stops. The marker makes the next start refuse the tree (rule S3).
+//! so a corrupt value is never served. If a read finds corruption, the process normally leaves a
+//! marker file and stops. The marker makes the next start refuse the tree (rule S3).
 //!
 //! The submodules use these terms:
 //!

@@ -37,7 +37,8 @@ pub(crate) enum EtcdError {
     TimedOut,
     Denied,
     NotLoggedIn,
-    /// The request requires root, and the common name in the client's certificate isn't a user.
+    /// The request requires root or another existing user, and the common name in the client's
+    /// certificate isn't a user.
     UnknownCaller,
     BadToken,
     /// The cluster's CA signed the client's certificate, but issued it for a Synod process or for
@@ -66,9 +67,9 @@ pub(crate) fn is_denial(status: &Status) -> bool {
     status.source().is_some_and(|source| source.is::<Denial>())
 }
 
-/// A marker that is set as the `source` of each status that rejects a request as too large. Its
-/// `Display` text explains how to raise the limit. That advice appears only in the log, because the
-/// client must receive etcd's exact message.
+/// A marker that is set as the `source` of a status that rejects a request or its value as too
+/// large. Its `Display` text explains how to raise the limit. That advice appears only in the log,
+/// because the client must receive etcd's exact message.
 #[derive(Debug)]
 pub(crate) struct TooLarge;
 

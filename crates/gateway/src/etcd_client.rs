@@ -99,7 +99,7 @@ impl EtcdClient {
     }
 
     /// Logs in and stores the new token, if a user and password were given. This must be repeated
-    /// after etcd restarts, because a restart invalidates its tokens.
+    /// after etcd restarts, because a restart may invalidate its tokens.
     pub(crate) async fn log_in(&self) -> Result<()> {
         let Some((name, Secret(password))) = self.login.clone() else { return Ok(()) };
         let anonymous = EtcdClient { token: Arc::default(), ..self.clone() };

@@ -35,8 +35,8 @@ const SHORT_LIVED_US: u64 = 60_000_000;
 /// change. A file that is removed earlier causes no such writes. Writing the whole history to the
 /// disk would delay the votes of an acceptor on the same disk.
 const MAX_REUSE_AGE_S: u64 = 15;
-/// The maximum number of expired segments that one write removes. It is limited because the queued
-/// pages aren't written during the removals.
+/// The maximum number of segments that one write removes because they have expired by age. It is
+/// limited because the queued pages aren't written during the removals.
 const MAX_REMOVALS: usize = 4;
 /// If a history doesn't start at the first slot, its first segment gets at least this number. That
 /// leaves the lower numbers for older segments, which may be fetched from a peer later.
@@ -52,8 +52,8 @@ struct Budget {
     capacity: Capacity,
 }
 
-/// The maximum size of the history on a disk of this capacity. On a small disk, votes and
-/// checkpoints need the space more than the history does.
+/// The maximum size of the history on a disk of this capacity, unless an archive needs more. On a
+/// small disk, votes and checkpoints need the space more than the history does.
 pub(super) fn disk_share(capacity: Capacity) -> u64 {
     capacity.total_bytes / 8
 }

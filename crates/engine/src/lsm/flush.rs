@@ -87,9 +87,10 @@ impl Flusher {
     }
 
     /// If the overlay is large relative to the tree, chooses the block size and the compression to
-    /// suit the overlay. Otherwise that choice is left to a later merge, which may be too late for
-    /// a new tree. Until then, the indexes of blocks that are too small could fill the memory, and
-    /// uncompressed tables could fill the disk.
+    /// suit the overlay. Without this, the block size would be chosen only when the tree is next
+    /// opened, and the compression only in a later round of merges. That may be too late for a new
+    /// tree: the indexes of blocks that are too small could fill the memory, and uncompressed
+    /// tables could fill the disk.
     fn fit_format(&self, overlay: &Overlay) {
         let tree = &self.tree;
         if overlay.bytes() < tree.bytes() / 8 {

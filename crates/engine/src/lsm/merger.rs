@@ -10,8 +10,8 @@ use super::error::EngineError;
 use super::policy::Occasion;
 use super::tree::Tree;
 
-/// The longest time for which [`Merger::advance`] waits for a background round. A checkpoint that
-/// becomes due is delayed by at most this time.
+/// The longest time for which [`Merger::advance`] waits for a background round. It is short,
+/// because no checkpoint can begin during that call.
 const STEP: Duration = Duration::from_millis(10);
 
 #[derive(Default)]

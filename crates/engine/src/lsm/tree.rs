@@ -53,9 +53,9 @@ const MAX_COMPACTIONS: usize = 4;
 /// With this many level-0 runs, further batches fail. A manifest can list at most 255 runs per
 /// level.
 const MAX_L0_RUNS: usize = 100;
-/// With up to this many level-0 runs, a batch interrupts a running merge immediately. With more
-/// runs, the batch waits, so that merges can catch up. Each extra run lets the merge write half of
-/// `table_bytes` between two batches. For example, with 20 runs it writes two tables.
+/// With up to this many level-0 runs, a batch usually interrupts a running merge immediately. With
+/// more runs, the batch waits, so that merges can catch up. Each extra run lets the merge write
+/// half of `table_bytes` between two batches. For example, with 20 runs it writes two tables.
 const SLOWDOWN_L0_RUNS: usize = 16;
 /// With this many level-0 runs, a batch waits until the running merge ends.
 const STOP_L0_RUNS: usize = 40;
@@ -65,8 +65,8 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// step over it.
 const TOMBSTONE_BYTES: u64 = 256;
 /// After a rewrite has filled the disk, there is no further attempt until `reclaim` has been called
-/// this many times. Checking the free space isn't enough, because the reported free space ignores a
-/// disk quota.
+/// this many times, or a defragmentation is requested. Checking the free space isn't enough,
+/// because the reported free space ignores a disk quota.
 const REWRITE_BACKOFF: u32 = 100;
 /// The usual size of a data block. A table's index is split into partitions of this size too.
 const BLOCK_BYTES: usize = 4 << 10;

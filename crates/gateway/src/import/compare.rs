@@ -20,8 +20,8 @@ use crate::api::etcdserverpb::KeyValue;
 use crate::convert::{etcd_revision, key_value, parse_lease_id};
 use crate::etcd_client::EtcdClient;
 
-/// How long the comparison waits for a running import that lags behind etcd. It applies once to the
-/// keys, and once to the leases.
+/// How long the comparison waits for a running import that lags behind etcd. For the keys, the wait
+/// starts again whenever Synod's revision advances. For the leases, it applies once.
 const MAX_IMPORT_LAG: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
