@@ -1,9 +1,9 @@
 //! An established connection, and the decoding of the frames that arrive on it.
 //!
 //! tokio-util's `LengthDelimitedCodec` splits the bytes into frames, and checks each frame's length
-//! before it allocates. A frame may have 4 KiB until the handshake is complete, in which each side
-//! identifies itself with a *hello*. Afterwards the limit is higher, and depends on the kind of
-//! peer.
+//! before it allocates. A frame may normally have 4 KiB until the handshake is complete, in which
+//! each side identifies itself with a *hello*. Afterwards the limit is higher, and depends on the
+//! kind of peer.
 //!
 //! While a frame is arriving slowly, the reader regularly reports *progress*, so that the peer
 //! isn't taken for dead. See [transfers](synod_protocol::transport#transfers).

@@ -2,10 +2,10 @@
 //!
 //! A TLS directory contains `ca.pem`, and for each process a file with its certificate and private
 //! key, such as `a1.pem`. The stem of that file name (`a1`) is called the *holder*. Clients with
-//! full access all share the holder `client`. A certificate names its holder and its cluster, but
-//! no addresses, so processes can move. With these certificates, Synod's processes authenticate
-//! each other in both directions, and use TLS 1.3 without session resumption. A gateway also
-//! accepts TLS 1.2 from etcd clients.
+//! full access all share the holder `client`. A member's certificate names its holder and its
+//! cluster, but no addresses, so members can move. With these certificates, Synod's processes
+//! authenticate each other in both directions, and use TLS 1.3 without session resumption. A
+//! gateway also accepts TLS 1.2 from etcd clients.
 //!
 //! There are two ways to use certificates that Synod didn't generate, such as those of the etcd
 //! that it replaces:

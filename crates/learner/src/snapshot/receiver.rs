@@ -101,7 +101,8 @@ struct Download<S> {
     has_progressed: bool,
     /// Whether it was logged that no peer can help.
     is_stuck_logged: bool,
-    /// Milliseconds since the last chunk arrived.
+    /// The sum of the timeouts that have expired since the last chunk arrived, in milliseconds.
+    /// `refuse_snapshot` also sets it, to end a repair.
     idle_ms: u64,
     /// Requests in a row that timed out.
     timeouts: u32,
@@ -194,7 +195,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.download.is_some()
     }
 
-    /// Whether this is a new learner that hasn't caught up with the log yet.
+    /// Whether this is a new learner that has needed a snapshot, and hasn't caught up with the log
+    /// yet.
     pub(crate) fn is_joining(&self) -> bool {
         self.rate_limit.is_joining()
     }

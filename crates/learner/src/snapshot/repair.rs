@@ -66,8 +66,8 @@ impl StoreRepair {
         effects: &mut Out,
     ) {
         receiver.abandon_stuck_repair(state);
-        // Don't repair while divergence is suspected. The operator must first decide which
-        // learner's state is correct.
+        // Don't repair while divergence is suspected. It must first be known which learner's state
+        // is correct.
         if !is_needed || state.suspects_divergence {
             return self.peers.clear();
         }

@@ -4,10 +4,10 @@
 //! A snapshot is kept in memory while it is being fetched. Taking one costs almost nothing, and the
 //! learner keeps applying slots. All transfers of the same slot share one snapshot.
 //!
-//! While a peer fetches a snapshot, the log after it is *pinned*: acceptors don't truncate it.
-//! Otherwise the peer could be left behind again by the end of each transfer, and never catch up
-//! (as in Consul's issue 9609). The pin lasts until the peer has fetched that log too
-//! ([`LogPins`]). Clients don't need the log, so they pin nothing.
+//! While a peer fetches a snapshot, the log after it is *pinned*: acceptors don't truncate it,
+//! unless they are full. Without the pin, the peer could be left behind again by the end of each
+//! transfer, and never catch up (as in Consul's issue 9609). The pin lasts until the peer has
+//! fetched that log too ([`LogPins`]). Clients don't need the log, so they pin nothing.
 //!
 //! A snapshot is dropped in these cases:
 //!

@@ -2,8 +2,8 @@
 //! addition to having a trusted CA's signature.
 //!
 //! One CA may sign the certificates of both members and etcd clients, as kubeadm's CA does. To keep
-//! a client from posing as a member, a member's certificate must name the member's host. The
-//! operator may also restrict the allowed names, and supply a revocation list. As in etcd, a
+//! a client from posing as a member, a member's certificate must normally name the member's host.
+//! The operator may also restrict the allowed names, and supply a revocation list. As in etcd, a
 //! revocation list is treated as a plain set of serial numbers: its signature and its expiry aren't
 //! checked.
 
