@@ -153,8 +153,9 @@ impl Client {
     }
 
     /// Discards the history before `revision`. Listing or watching from an older revision then
-    /// fails with [`Failure::Compacted`]. Without explicit compaction, each learner keeps ten
-    /// minutes of history by default, limited by its `history_bytes` setting.
+    /// fails with [`Failure::Compacted`]. Without explicit compaction, a learner by default keeps
+    /// ten minutes of history, and older changes while the history is smaller than 128 MiB. If
+    /// `history_bytes` is set, it keeps up to that many bytes instead.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {

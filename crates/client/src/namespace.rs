@@ -180,8 +180,8 @@ impl<C: Codec> Namespace<C> {
     /// [`Namespace::cache`].
     ///
     /// The stream continues through outages, and after a value that can't be decoded. It ends with
-    /// an error if the changes that it needs are no longer in the history, or if the client is
-    /// closed. This method and the stream's `next` are cancel-safe.
+    /// an error that isn't retryable, for example if the changes that it needs are no longer in the
+    /// history, or if the client is closed. This method and the stream's `next` are cancel-safe.
     ///
     /// ```no_run
     /// # async fn example(jobs: synod_client::Namespace) -> Result<(), synod_client::Error> {

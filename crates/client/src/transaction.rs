@@ -140,13 +140,13 @@ impl Client {
     ///
     /// **The writes take effect at most once.** The commit is retried through failures until the
     /// cluster replies. If the deadline passes first or the session expires, the closure isn't run
-    /// again, and the outcome [is unknown](Error::is_unknown). The outcome is also unknown if this
-    /// future is dropped. Every other error means that nothing was written.
+    /// again, and the outcome usually [is unknown](Error::is_unknown). The outcome is also unknown
+    /// if this future is dropped. Every other error means that nothing was written.
     ///
     /// One deadline covers all attempts, but it doesn't interrupt the closure's own code. The last
     /// fifth of the time, up to one second, is reserved for the reply to the commit. A transaction
-    /// that isn't ready to commit by then fails with [`Error::TimedOut`]. For example, with the
-    /// default deadline of 5 seconds, the commit must begin within 4 seconds.
+    /// that writes, and isn't ready to commit by then, fails with [`Error::TimedOut`]. For example,
+    /// with the default deadline of 5 seconds, the commit must begin within 4 seconds.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {

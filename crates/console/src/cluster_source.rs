@@ -1,5 +1,5 @@
-//! Selects the cluster that a command connects to. `synod`, `synod-view` and `synod-supervisor` all
-//! use the first of these that is present:
+//! Selects the cluster that a command connects to. `synod`, `synod-view` and the control commands
+//! of `synod-supervisor` all use the first of these that is present:
 //!
 //! - The flag `--cluster` or `--endpoints`.
 //! - The environment variable `SYNOD_ENDPOINTS`.

@@ -4,8 +4,8 @@
 //!
 //! There are two queues. "Request lines" are the lines of the audit log and the slow request log.
 //! All other lines are "ordinary". Clients can cause request lines at any rate, so these lines have
-//! their own queue, with a lower priority. A flood of requests therefore can't displace or delay a
-//! warning.
+//! their own queue, with a lower priority. A flood of requests therefore can't displace a warning,
+//! and a warning is written before all queued request lines.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};

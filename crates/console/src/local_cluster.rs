@@ -4,8 +4,9 @@
 //! A local cluster is a directory with a cluster file, data and logs. The program that runs the
 //! cluster holds a lock on that directory.
 //!
-//! Inside a Git clone of Synod's repository, `up` doesn't create such a directory. It runs the
-//! cluster of the example file `deploy/local.toml`, and locks the directory of that file.
+//! At the top of a clone of Synod's repository, `up` without `--dev` doesn't create such a
+//! directory. It runs the cluster of the example file `deploy/local.toml`, and locks the directory
+//! of that file.
 
 use std::fs::{File, TryLockError};
 use std::io;

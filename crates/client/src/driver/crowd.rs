@@ -1,7 +1,7 @@
 //! Limits the concurrent handshakes of the *frugal* clients in one process. A frugal client
 //! normally keeps only one connection, because a process may have thousands of such clients.
 //!
-//! When their learner stops replying, all of them dial other members. Each failed dial also starts
+//! When their learner stops replying, all of them dial other members. A failed dial can also start
 //! a *member discovery*, which asks the cluster for its current roster. Without limits, thousands
 //! of TLS handshakes would then prolong the overload that caused them.
 

@@ -20,8 +20,8 @@ use super::writes::{CallId, FollowUp};
 use crate::outcome::{At, Committed, Failure, Results};
 
 impl<T> Session<T> {
-    /// Reports that a dialed connection is up. If several learners were dialed, the client attaches
-    /// to the first one that is up, and hangs up on the others.
+    /// Reports that a dialed connection is up. If several learners were dialed, the client normally
+    /// attaches to the first one that is up, and hangs up on the others.
     pub fn on_link_up(&mut self, node: NodeId, now: Duration) {
         self.compactions.remove(&node);
         if let Some(failover) = self.router.on_link_up(node, self.actor.as_ref(), now, &mut self.effects) {
@@ -37,8 +37,8 @@ impl<T> Session<T> {
         }
     }
 
-    /// Reports the latency that slow disks add to a write. Peers send this value before each reply
-    /// to a keepalive.
+    /// Reports the latency that slow disks add to a write. While this value isn't zero, peers send
+    /// it before each reply to a keepalive.
     #[doc(hidden)]
     pub fn on_disk_delay(&mut self, delay: Duration, now: Duration) {
         self.disk_delay = delay.min(MAX_DISK_DELAY);
@@ -217,7 +217,7 @@ impl<T> Session<T> {
                 }
             }
             ToClient::Seen(reply) => self.on_query_reply(from, reply, now),
-            // Only the `synod` command requests these.
+            // These answer administrative requests, which a session never sends.
             ToClient::SnapshotChunk(_)
             | ToClient::NoSnapshot(_)
             | ToClient::Recalled(_)

@@ -2,9 +2,9 @@
 //! them after a failover. Unlike reads of single keys, they are few and have large replies.
 //!
 //! A watch is a long poll: the learner replies only when a key has changed. So while there are
-//! watches, the client sends a *progress probe* every second, which is a linearizable range query
-//! for an empty range. These probes correspond to etcd's progress notifications, and have three
-//! uses:
+//! watches, the client sends a *progress probe*, normally every second. This is a linearizable
+//! range query for an empty range. These probes correspond to etcd's progress notifications, and
+//! have three uses:
 //!
 //! 1. A partitioned learner doesn't reply to a probe, so the client fails over.
 //! 2. The reply gives a revision up to which the watches have missed nothing. After a failover,

@@ -1,10 +1,10 @@
 //! The writes of a client's session: batching them into proposals, retrying them, and reporting
 //! whether each succeeded, failed for certain, or has an unknown outcome.
 //!
-//! All writes that are ready share one proposal. A proposal is retried after a timeout with
-//! exponential backoff, and without waiting for the timeout if it is refused or its connection is
-//! lost. Each retry sends another *copy* of a write under the same sequence number. The cluster
-//! deduplicates the copies, so the write takes effect at most once (rule S9).
+//! The writes that are ready share a proposal, up to a size limit. A proposal is retried after a
+//! timeout with exponential backoff, and without waiting for the timeout if it is refused or its
+//! connection is lost. Each retry sends another *copy* of a write under the same sequence number.
+//! The cluster deduplicates the copies, so the write takes effect at most once (rule S9).
 //!
 //! A write with an unknown outcome is *fenced*, so that it can't take effect later. To do that, the
 //! session sends a *renewal* (an empty write), which reports that the client has stopped waiting

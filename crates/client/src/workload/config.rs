@@ -27,7 +27,8 @@ pub struct Config {
     pub calls: Option<u64>,
     /// The mix of operations.
     pub mix: Mix,
-    /// The total number of keys across all clients. Every client has at least one key.
+    /// The total number of keys, which is rounded up so that all clients have equally many. Every
+    /// client has at least one key.
     pub keys: usize,
     /// The size of a value in bytes. Sizes below 16 are rounded up to 16.
     pub value_bytes: usize,

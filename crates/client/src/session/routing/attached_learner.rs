@@ -55,7 +55,7 @@ pub(super) struct AttachedLearner {
     attachment: Option<Attachment>,
     /// The start of the current timeout, or `None` if the client isn't waiting for a reply.
     waiting_since: Option<Duration>,
-    /// The number of failovers since the last reply.
+    /// How often the client has abandoned a learner since the last reply.
     timeouts: u32,
     /// Whether the attached learner has reported that it is joining, and sent no reply since.
     is_joining: bool,
@@ -166,8 +166,9 @@ impl AttachedLearner {
     /// and dials l2. That dial is slow, so the client returns to l1, which connects first. If the
     /// client closed the late connection to l2, this cycle could repeat forever.
     ///
-    /// So if the attached learner has failed before, the client switches to `late`. It stays only
-    /// if the attached learner has recovered, or if `late` has failed more recently.
+    /// So if the attached learner has failed before, the client switches to `late`. It stays if the
+    /// attached learner has recovered, or if `late` has failed more recently. It also stays if the
+    /// dial to `late` was less than `MIN_TIMEOUT` old when the attached learner connected.
     pub(super) fn gives_way_to(&self, late: LearnerId, links: &Links, now: Duration) -> bool {
         let Some(turn) = self.current().and_then(|current| self.failed_turns.get(&current)) else {
             return false;

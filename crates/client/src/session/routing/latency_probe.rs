@@ -75,7 +75,7 @@ struct Round {
     /// The network round-trip time to the attached learner. It is set only if the client's own
     /// traffic, such as a large message, has delayed the reply in this round. `latency` is then too
     /// high for a fair comparison, because the rivals' connections don't carry that traffic. So the
-    /// rivals must beat this time instead.
+    /// rivals must beat this time instead. It is zero if the delay is due to queued queries.
     round_trip: Option<Duration>,
 }
 

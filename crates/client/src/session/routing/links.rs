@@ -206,7 +206,7 @@ impl Links {
 
     /// Records that a dial or a connection has failed. After the first failure, the peer may soon
     /// be dialed again, since its process may just have restarted. Each further failure doubles the
-    /// delay.
+    /// delay, up to a limit.
     pub(super) fn on_down(&mut self, node: NodeId, why: DownReason, now: Duration, random: &mut Random) {
         self.errors.insert(node, why);
         let backoff = self.backoff;
