@@ -181,8 +181,8 @@ pub(crate) struct Survivors {
     pub(crate) new_members: Vec<String>,
     /// The old cluster's unused survivors whose slots are known.
     pub(crate) passed_over: Vec<PassedOver>,
-    /// The backup files that were found in a directory, but weren't named on the command line. They
-    /// are reported, but not used.
+    /// The backup files that were found in a directory. A file isn't used unless it was also named
+    /// on the command line.
     pub(crate) unnamed_backups: Vec<PathBuf>,
     /// The process names and paths that the operator has excluded with `--without`.
     without: Vec<String>,

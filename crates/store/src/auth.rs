@@ -1,14 +1,14 @@
 //! Role-based access control, as in etcd (A7: a user can't read or change keys without permission).
-//! The state machine checks each command here, and learners check each read and watch.
+//! The state machine checks users' commands here, and learners check their reads and watches.
 //!
-//! [`required_permissions`] is the only place that defines which permissions an operation needs.
-//! They cover everything that the operation might read or write, including the branches of a
-//! transaction that aren't taken. Otherwise the outcome, or an error, could reveal keys that the
-//! user may not read.
+//! [`required_permissions`] defines which permissions an operation needs. They cover everything
+//! that the operation might read or write, including the branches of a transaction that aren't
+//! taken. Otherwise the outcome, or an error, could reveal keys that the user may not read.
+//! Operations on leases must also pass the check in `command::lease_ownership`.
 //!
 //! To revoke a lease, attach a key to it or list its keys, a user needs access to all keys of the
-//! lease. From cluster version 5 on, this isn't required for a put that keeps its key's current
-//! lease, as with etcd's `ignore_lease`.
+//! lease. From cluster version 5 on, this isn't required for a put if its transaction's conditions
+//! ensure that the key already has the lease. That is how etcd's `ignore_lease` is implemented.
 
 use std::collections::{BTreeMap, BTreeSet};
 

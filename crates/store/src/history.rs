@@ -343,7 +343,7 @@ impl History {
     }
 
     /// Compacts the history: from now on, the versions of keys before `revision` are served only to
-    /// archives.
+    /// archives, and to lists that are already in progress.
     pub fn compact(&mut self, revision: Revision) {
         self.resume.compacted = self.resume.compacted.max(revision);
         self.store.iter().for_each(|store| store.compact(self.resume.compacted));
@@ -367,7 +367,7 @@ impl History {
         if self.has_pending_deletes(keys, after) { Err(HistoryReadError::Failed) } else { Ok(()) }
     }
 
-    /// The revision of the latest compaction. Older versions of keys must not be served.
+    /// The revision of the latest compaction. New reads at older revisions must be refused.
     pub fn compacted(&self) -> Revision {
         self.resume.compacted
     }

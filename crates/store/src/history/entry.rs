@@ -52,7 +52,8 @@ pub enum HistoryEntry<'a> {
     Change(Change<'a>),
     /// A lease is granted, with this time to live in milliseconds.
     Granted(LeaseId, u64),
-    /// A lease has ended. Its keys were deleted by earlier entries.
+    /// A lease has ended. Its keys were deleted by earlier entries. With the id of a nonexistent
+    /// lease, this entry instead records that the maximum size of a value was raised.
     Ended(LeaseId),
     /// Users or roles change. Holds an encoded
     /// [`RightsChange`](synod_protocol::rights::RightsChange).

@@ -10,8 +10,8 @@
 //!    them, its owners are marked as *lost*.
 //! 2. A learner with lost owners doesn't apply a slot whose outcome depends on owners; see
 //!    [`can_apply`](crate::StateMachine::can_apply).
-//! 3. Applying a slot at cluster version 1, the version of the first release, clears the table on
-//!    every learner. All tables are then equal, and no owners count as lost.
+//! 3. Applying a slot with commands at cluster version 1, the version of the first release, clears
+//!    the table on every learner. All tables are then equal, and no owners count as lost.
 
 use std::sync::Arc;
 

@@ -7,9 +7,9 @@
 //! are present (I14: memory stays bounded).
 //!
 //! Older releases refuse unknown kinds of items, but they ignore an item that ends an unknown
-//! session. So data that was added to the format later is disguised as such items, and stored in
-//! their session ids. A session id consists of a slot and a 32-bit position. The slot is one of the
-//! `_SLOT` constants below, or an offset from one, and tells what kind of data this is. For
+//! session. So most data that was added to the format later is disguised as such items, and stored
+//! in their session ids. A session id consists of a slot and a 32-bit position. The slot is one of
+//! the `_SLOT` constants below, or an offset from one, and tells what kind of data this is. For
 //! example, cluster version 4 is written as the end of the session with the slot `VERSION_SLOT` and
 //! the position 4.
 
