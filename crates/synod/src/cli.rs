@@ -180,9 +180,10 @@ pub(crate) fn run() -> ExitCode {
     };
 
     if let Some(Command::Admin(admin)) = &command {
-        // A cluster file with addresses on other hosts is rejected unless it has a certificate
-        // directory. But `admin certificates` must load the file before any certificates exist. So
-        // let the command's output directory serve as the certificate directory.
+        // Without `--insecure`, a cluster file with addresses on other hosts is rejected unless it
+        // has a certificate directory. But `admin certificates` must load the file before any
+        // certificates exist. So let the command's output directory serve as the certificate
+        // directory.
         arguments.cluster.tls = admin.makes_certificates().or(arguments.cluster.tls);
     }
     let needs_file = matches!(&command, Some(Command::Admin(admin)) if admin.needs_file());
@@ -307,8 +308,8 @@ impl Command {
         }
     }
 
-    /// For commands that run until they are stopped, moves the writing of messages to a background
-    /// thread. A blocked terminal or pipe then can't stall the command.
+    /// For most commands that run until they are stopped, moves the writing of messages to a
+    /// background thread. A blocked terminal or pipe then can't stall the command.
     fn detach_messages(&self) {
         match self {
             Command::Archive(_) | Command::Lock(_) | Command::Watch(_) | Command::Workload(_) => {

@@ -77,8 +77,8 @@ impl Series {
         let revision = verified.summary.revision.0;
 
         // Deny access to users outside the file's owner and group, as `chmod o-rwx` does. The umask
-        // can't be relied on for this, because it can't be configured in a container. Errors are
-        // ignored, because some file systems have no permissions.
+        // can't be relied on for this, because containers usually have no setting for it. Errors
+        // are ignored, because some file systems have no permissions.
         let mode = self.unverified().metadata()?.permissions().mode();
         let _ = fs::set_permissions(self.unverified(), Permissions::from_mode(mode & 0o770));
 

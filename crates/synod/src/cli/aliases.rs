@@ -1,8 +1,8 @@
 //! Aliases for commands and flags that users know from `etcdctl` and other tools.
 //!
-//! An alias is accepted only if it has the same meaning in Synod. For other spellings, the `typos`
-//! module prints a tip instead. For example, `--rev` and `compaction` are not aliases, because the
-//! revision numbers differ: revision 7 for an etcd client is revision 6 for `synod`.
+//! An alias is accepted only if it has the same meaning in Synod. For other spellings, clap or the
+//! `typos` module prints a tip instead. For example, `--rev` and `compaction` are not aliases,
+//! because the revision numbers differ: revision 7 for an etcd client is revision 6 for `synod`.
 
 use clap::{Arg, Command};
 

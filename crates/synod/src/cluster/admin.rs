@@ -1,5 +1,6 @@
-//! `synod admin`: the subcommands that form a cluster, change its members, recover and upgrade it,
-//! resolve divergence, scrub its files, set its limits, and create certificates.
+//! `synod admin`: the subcommands that form a cluster, change its members, sites and leader,
+//! recover and upgrade it, resolve divergence, scrub its files, set its limits, and create
+//! certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use synod_daemon::host::{Conditions, Host};
 
-/// The network link from one host to another. A fault lasts until it is repaired with `mend`. It
-/// affects only this direction, unless [`Link::both_ways`] is called first.
+/// The network link from one host to another. A fault lasts until it is repaired with `mend` or
+/// `VirtualCluster::heal`. It affects only this direction, unless [`Link::both_ways`] is called
+/// first.
 #[derive(Clone, Debug)]
 pub struct Link {
     from: Host,

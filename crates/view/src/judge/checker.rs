@@ -15,7 +15,7 @@ pub(super) struct Exchange<'a> {
     pub(super) step: usize,
     /// Whether the program implements a log of slots (Multi-Paxos), rather than a single decision.
     pub(super) is_log: bool,
-    /// The number of the acceptor that sent the input line, or 0 if no acceptor sent it.
+    /// The number of the acceptor or proposer that sent the input line, or 0 if neither sent it.
     pub(super) from: u16,
     pub(super) read: &'a Line,
     /// The lines that the program printed in this step, without `save` lines. If a crash

@@ -83,7 +83,7 @@ pub(crate) struct Sandbox {
     /// All visible messages so far, in the order in which they were sent.
     envelopes: Vec<Envelope>,
     background: VecDeque<BackgroundMessage>,
-    /// The pairs of nodes between which all messages are lost. The lower id comes first.
+    /// The pairs of nodes between which all new messages are lost. The lower id comes first.
     cuts: BTreeSet<(NodeId, NodeId)>,
     lanes: Lanes,
     /// The chosen value of each slot, and the ballot at which it was first chosen.

@@ -5,7 +5,8 @@
 //!
 //! Unless `--from` specifies the format, it is detected from an object's other fields. For example,
 //! etcd's objects have a `mod_revision`, and Consul's have a number called `flags`. An object
-//! without such fields is "unmarked", and is read in Synod's format.
+//! without such fields is "unmarked", and is read in Synod's format, unless it is part of a range
+//! response from etcd.
 
 use std::collections::BTreeSet;
 

@@ -32,7 +32,7 @@ use crate::play::moves::{Delivery, InvalidMove, Move};
 /// The client id under which the sandbox requests membership changes, as an operator would.
 const OPERATOR: ClientId = ClientId(u64::MAX - 1);
 
-/// The longest time that a `wait` move lets pass for one process, in milliseconds.
+/// A `wait` move fires no more timers of a process after this many milliseconds have passed.
 const MAX_WAIT_MS: u64 = 2_000;
 
 /// The time in the diagram between two moves of the same moment.
@@ -499,8 +499,8 @@ impl Sandbox {
         Moment::new(node, Mark::Plain, explanation)
     }
 
-    /// Lets time pass for one node, until it sends a visible message. For a process, at most
-    /// `MAX_WAIT_MS` pass.
+    /// Lets time pass for one node, until it sends a visible message. For a process, the wait also
+    /// ends once `MAX_WAIT_MS` have passed.
     fn on_wait(&mut self, node: NodeId) -> Result<Moment, String> {
         if let Some(client) = self.clients.get_mut(&node) {
             let sent = client.wait();
