@@ -5,10 +5,9 @@
 //! The effect of each command is in [`command`](crate::command). This file has what all commands
 //! share: their order, and the deduplication of retries.
 //!
-//! Each value is a batch of commands. The commands are decoded without copying, so memory is
-//! allocated only for stored keys and values, and for cached replies. If a batch entry is not a
-//! valid command at the slot's cluster version, every learner skips it, and only the state hash
-//! changes.
+//! Each value is a batch of commands. The commands are decoded without copying their keys and
+//! values. If a batch entry is not a valid command at the slot's cluster version, every learner
+//! skips it, and only the state hash changes.
 
 use std::sync::Arc;
 
@@ -127,10 +126,10 @@ impl<S: Storage> StateMachine<S> {
 
     /// The highest cluster version at which any command can safely be applied to this state.
     ///
-    /// Normally this is the newest version. The exception is a state that was saved by Synod's
-    /// first release, which doesn't record the user who owns each lease. The owners are then
-    /// *lost*. From version 2 on, a command's outcome may depend on the owners, so the result is
-    /// version 1.
+    /// Normally this is the newest version. The exception is a state with users and leases that was
+    /// saved by Synod's first release, which doesn't record the user who owns each lease. The
+    /// owners are then *lost*. From version 2 on, a command's outcome may depend on the owners, so
+    /// the result is version 1.
     ///
     /// The owners stop being lost when the last lease ends. They also stop being lost when a slot
     /// with commands is applied at version 1, because all learners then clear their owners.
@@ -389,7 +388,8 @@ impl<S: Storage> StateMachine<S> {
         self.apply_state.compacted.unwrap_or_default()
     }
 
-    /// The cluster's fixed limits.
+    /// The limits with which the cluster was formed. A command may have raised the value limit
+    /// since; see `raised_value_bytes`.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -400,7 +400,8 @@ impl<S: Storage> StateMachine<S> {
         self.apply_state.raised_value_bytes
     }
 
-    /// Whether a backup is being restored. If so, the state isn't complete yet.
+    /// Whether the cluster is loading a backup or an import, or is waiting for one. If so, the
+    /// state isn't complete yet.
     pub fn is_restoring(&self) -> bool {
         self.apply_state.restoring.is_some()
     }

@@ -1,7 +1,8 @@
 //! The commands with which a user controls a running supervisor and injects faults manually, such
 //! as `ps`, `kill` and `cut`.
 //!
-//! Each command runs as a second `synod-supervisor` process (`command`):
+//! Each command runs as a second `synod-supervisor` process (`command`). `logs` reads the log files
+//! itself. The other commands work as follows:
 //!
 //! 1. The command finds the supervisor's data directory (`lookup`), using the list of running
 //!    supervisors (`registration`).

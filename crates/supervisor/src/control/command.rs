@@ -1,5 +1,5 @@
 //! The subcommands that control a running supervisor, such as `ps`, `kill` and `down`. This file
-//! defines their flags, sends their requests to the supervisor, and prints the replies.
+//! defines the subcommands, sends their requests to the supervisor, and prints the replies.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -129,7 +129,8 @@ impl ControlCommand {
     /// Sends the command to the running supervisor, and prints the reply.
     ///
     /// # Errors
-    /// If no supervisor is found, if several are found, or if the command is refused or fails.
+    /// If several supervisors are found, or if the command is refused or fails. Except for `down`
+    /// and `logs`, also if no supervisor is found.
     pub async fn run(self) -> Result<()> {
         let (request, supervisor) = match self {
             ControlCommand::Down(supervisor) => return down(&supervisor).await,

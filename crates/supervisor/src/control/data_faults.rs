@@ -1,6 +1,6 @@
 //! Support for the commands `corrupt` and `wipe`, which damage the data of an acceptor or learner.
-//! Before either command, this module checks that the cluster can recover from losing that data.
-//! For `corrupt`, it also flips a bit in a data file.
+//! Unless `--force` is given, this module first checks that the cluster can recover from losing
+//! that data. For `corrupt`, it also flips a bit in a data file.
 //!
 //! A process detects the flipped bit in its next *scrub*, a background check of its files'
 //! checksums.

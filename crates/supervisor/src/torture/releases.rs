@@ -138,7 +138,8 @@ impl Releases {
 
         let (is_formed, stderr) = self.admin(Release::Earlier, "form").await?;
         ensure!(is_formed, "the earlier release's `synod admin form` has failed: {stderr}");
-        // The last line is "formed: cluster ID".
+        // This assumes that the last line is "formed: cluster ID". If the release prints further
+        // lines, the timeline gets a wrong id.
         let cluster = stderr.rsplit(' ').next().unwrap_or_default().to_string();
         self.supervisor.record(&Event::Formed { cluster });
         Ok(())

@@ -32,7 +32,7 @@ const GRACE: Duration = Duration::from_secs(1);
 const SESSIONS: usize = 8;
 /// Number of callers per session, each with one request in flight.
 const CALLERS: usize = 8;
-/// The rate limit: the minimum time between two requests of one caller.
+/// The rate limit: on average, two requests of one caller are at least this far apart.
 const MIN_CALL_INTERVAL: Duration = Duration::from_millis(15);
 /// The range of lifetimes, in milliseconds, of the sessions that are closed and reopened.
 const SESSION_LIFETIME_MS: std::ops::Range<u64> = 200..4_000;
