@@ -62,7 +62,8 @@ pub async fn check_port(address: &str, flag: &str) -> Result<()> {
     open_port(address, BTreeMap::new(), flag).await.map(drop)
 }
 
-/// Reports that the server is ready: in the log, on standard output, and to the service manager.
+/// Reports that the server is ready, in the log and to the service manager. A server with a gateway
+/// also reports that on standard output.
 pub(crate) fn announce(gateway: Option<&dyn Gateway>) {
     info!(version = %env!("CARGO_PKG_VERSION"), "{READY}");
     if !host::is_virtual() {

@@ -166,9 +166,9 @@ impl FileServer {
     /// makes the roles ask their peers for the current roster.
     ///
     /// This is needed if another host has replaced this one. This server's acceptor must then learn
-    /// of its removal and stop (rule M10). By itself, an acceptor asks for the roster only while no
-    /// other role is connected to it. But this server's own roles may stay connected, so it would
-    /// never ask.
+    /// of its removal and stop (rule M10). By itself, an acceptor normally asks for the roster only
+    /// while no other role is connected to it. But this server's own roles may stay connected, so
+    /// it might never ask.
     async fn alert_acceptor(&self) -> Infallible {
         let roles = self.server.roles();
         loop {

@@ -28,8 +28,9 @@
 //! `Forming`. With `heal_after`, it waits in that state instead, and then creates a new home under
 //! its old identity.
 //!
-//! A volume may be mounted while a server waits in `Joining`, `Forming` or `Healing`. The server
-//! therefore checks its directory at each retry, and starts again if the directory has changed.
+//! A volume may be mounted while a server waits. A member in etcd mode therefore checks its
+//! directory at each retry in `Joining`, `Forming` and `Healing`, and starts again if the directory
+//! has changed. A server with a cluster file does so only in `Healing`.
 //!
 //! The driver runs all [`Action`]s concurrently, and each yields at most one [`Event`]. An event
 //! that the current state doesn't expect comes from an action of an earlier state, and is dropped.
@@ -674,7 +675,7 @@ impl Machine {
 
         let RoleStop { halt, is_last, .. } = stop;
         let is_displaced = halt.cause == HaltCause::Displaced;
-        // Two kinds of cause stop the whole server:
+        // Two kinds of cause always stop the whole server:
         // - a cause outside the role's own data, such as a failed write or sync (rule S3);
         // - another cluster has replaced ("displaced") this one, and the role that has noticed is
         //   the acceptor or the last running role.
@@ -683,8 +684,8 @@ impl Machine {
         }
 
         // A proposer or learner has found the cluster that replaces this one. Make the acceptor ask
-        // its peers, so that it stops too. It opens no connections by itself, so it would otherwise
-        // never find that cluster.
+        // its peers, so that it stops too. It doesn't normally open connections, so it might
+        // otherwise never find that cluster.
         if is_displaced {
             return tasks([Task::LookAround, Task::AwaitRoleStop]);
         }

@@ -102,8 +102,8 @@ fn expected_membership(config: &MemberConfig, member: &Path) -> Result<Membershi
 }
 
 /// The fallback if the members can't be read from etcd's files, for the reason `why`. It takes the
-/// members from the flags. But etcd's cluster may have grown since the flags were written, so a
-/// single member is checked as if it had a peer.
+/// members from the flags. But etcd's cluster may have grown since the flags were written. So a
+/// single member is checked as if it had a peer, unless `--force-new-cluster` is set.
 fn assume_several_members(config: &MemberConfig, member: &Path, why: &anyhow::Error) -> Result<Membership> {
     warn!("cannot take the members from {}: {why:#}", member.display());
     let origin = format!(

@@ -387,7 +387,8 @@ impl PeerGate {
         }
     }
 
-    /// Closes outdated connections periodically. Warns once if the peer port admits every caller.
+    /// Closes outdated connections periodically. Warns once if the peer port admits every caller
+    /// because the cluster version is below 5.
     pub(super) async fn review(&self) -> Infallible {
         let mut has_warned = self.has_authority;
         loop {

@@ -239,7 +239,7 @@ pub(crate) struct Home {
     pub(crate) is_legacy: bool,
     /// The address at which programs on this host reach the member, if it is the cluster's only
     /// voter. No peer has to connect to such a member, so its advertised URL isn't required to
-    /// work.
+    /// work. `None` if the member uses the operator's peer certificates.
     pub(crate) local_address: Option<String>,
 }
 

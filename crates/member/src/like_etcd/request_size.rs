@@ -49,8 +49,8 @@ fn agreed(named: &BTreeSet<Option<u64>>) -> Option<u64> {
     if named.len() == 1 { *named.first()? } else { None }
 }
 
-/// Raises the limit if all voters agree on it. A member calls this before it serves, so the new
-/// limit is in effect as soon as a rolling restart has ended.
+/// Raises the limit if all voters agree on it. A member normally calls this before it serves, so
+/// the new limit is in effect as soon as a rolling restart has ended.
 pub(super) async fn raise_if_agreed(roles: &MemberRoles, client: &Client) {
     if let Some(bytes) = agreed(&named(&roles.registry.list())) {
         // After a failure, `follow` tries again.

@@ -89,8 +89,9 @@ impl MemberRoles {
 
         security.warn_of_forgery();
 
-        // If peers would reject this member's certificate, fail only at the first start of a member
-        // that has peers. At a restart, only warn, because the certificate may have worked so far.
+        // If peers would reject this member's certificate, fail only if the member has peers and
+        // its cluster isn't formed yet. Otherwise only warn, because the certificate may have
+        // worked so far.
         match security.check_for_peers(home.record.own()) {
             Err(defect) if is_alone || home.is_formed() => warn!("{defect}"),
             checked => checked?,

@@ -10,9 +10,9 @@
 //! connect to them, but a partition soon cuts those three off. From then on, only the memory of
 //! those connections keeps m1 and m2 from forming a new cluster.
 //!
-//! Silence never erases that memory. The member forgets its cluster only if all of the cluster's
-//! members are in `--initial-cluster`, and all of them keep answering that they are empty. They
-//! must do so for `heal_after`, because their volumes may only be mounted late.
+//! Silence never erases that memory. A running member forgets its cluster only if all of the
+//! cluster's members are in `--initial-cluster`, and all of them keep answering that they are
+//! empty. They must do so for `heal_after`, because their volumes may only be mounted late.
 
 use std::time::Duration;
 
