@@ -7,6 +7,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 use std::ops::{Bound, ControlFlow};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -46,7 +47,7 @@ pub struct DiskSnapshot {
     uses_index: bool,
     /// Within [`Snapshot::try_read`], this receives the first read error. If it is `None`, a read
     /// error stops the process.
-    failure: Option<Arc<OnceLock<EngineError>>>,
+    failure: Option<Arc<AssertUnwindSafe<OnceLock<EngineError>>>>,
 }
 
 impl DiskSnapshot {
@@ -258,7 +259,7 @@ impl Snapshot for DiskSnapshot {
     }
 
     fn try_read<T>(&self, read: impl FnOnce(&Self) -> T) -> Result<T, String> {
-        let failure = Arc::new(OnceLock::new());
+        let failure = Arc::new(AssertUnwindSafe(OnceLock::new()));
         let result = read(&DiskSnapshot { failure: Some(Arc::clone(&failure)), ..self.clone() });
         failure.get().map_or(Ok(result), |error| Err(error.cause()))
     }
