@@ -46,7 +46,7 @@ pub(crate) struct DiskLimits<F> {
     pub(crate) is_full: bool,
 }
 
-/// An `Accepted` message that hasn't been sent yet. Its holder can only send it or drop it.
+/// An `Accepted` message that hasn't been sent yet. Only this module can create or change it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct PendingReply(Accepted);
 

@@ -5,10 +5,9 @@
 //! retains, and `RLIMIT_AS` counts every mapping.
 //!
 //! This module reports a single limit, the smallest one. But the process may be closer to reaching
-//! one of the other limits. So the module finds the smallest free amount under any limit, and
-//! reports the rest of the smallest limit as used. For example, if 30 of 100 MB are used under one
-//! limit and 180 of 200 MB under another, only 20 MB are free. The module then reports that 80 of
-//! 100 MB are used.
+//! one of the other limits, so the reported use is `min(limit) - min(free)`, over all limits. For
+//! example, if 30 of 100 MB are used under one limit and 180 of 200 MB under another, only 20 MB
+//! are free. The module then reports that 80 of 100 MB are used.
 //!
 //! Servers run only on Linux, so nothing is measured on other systems.
 

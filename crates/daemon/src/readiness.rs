@@ -1,12 +1,13 @@
-//! Performs the test read for a learner's `/readyz`. A learner is ready if it can serve a
-//! linearizable read.
+//! Answers a learner's `/readyz` by trying a linearizable read. The learner is ready if it can
+//! serve that read.
 //!
-//! The daemon sends its role a read barrier (a linearizable count of an empty range), on behalf of
-//! an internal client that has no connection.
+//! The read is a read barrier (a linearizable count of an empty range). The daemon's event loop
+//! passes it directly to the learner's state machine, as a request from an internal client that has
+//! no connection.
 //!
-//! Anybody can send a probe (a request for `/readyz`) without authentication, so probes must stay
-//! cheap. Concurrent probes share one read, and a read that hangs is cancelled before the next one
-//! begins.
+//! A probe (a request for `/readyz`) needs no authentication, so probes must stay cheap. Concurrent
+//! probes share one read. If that read hangs, the event loop cancels it before it begins the next
+//! read (see `read_as`).
 
 use std::time::Duration;
 
@@ -61,8 +62,8 @@ impl ReadinessRead {
         Some((self.client, Message::Learner(ToLearner::Look(RangeQuery::read_barrier(0)))))
     }
 
-    /// Handles a message from the role that the transport couldn't send. The reply to the test read
-    /// arrives this way, because the internal client has no connection.
+    /// Handles a message from the learner that the transport couldn't send. The reply to the read
+    /// barrier arrives this way, because the internal client has no connection.
     #[cold]
     pub(crate) fn on_unsent(&mut self, to: NodeId, message: &Message) {
         if to == self.client

@@ -5,11 +5,11 @@
 //!
 //! A checkpoint is written under a temporary name, in small steps, on a thread that the caller
 //! provides. It is synced and renamed, and then the directory is synced. Only then is the
-//! checkpoint durable, and only then are the files that it replaces removed.
+//! checkpoint durable, and only then does a full checkpoint remove the previous chain.
 //!
 //! Once the incremental files together are as large as the full one, the next checkpoint is full
-//! again. If a long chain ends in a small file, the next checkpoint replaces that file and includes
-//! its changes. This keeps a mostly idle learner from collecting thousands of tiny files.
+//! again. If a long chain ends in a small file, the next checkpoint is renamed over that file, and
+//! includes its changes. This keeps a mostly idle learner from collecting thousands of tiny files.
 //!
 //! These guarantees hold, with the ids of their rules in the specification:
 //!

@@ -122,9 +122,9 @@ struct FileSet {
     is_full: bool,
     /// The numbers of the segments whose files are still to be removed.
     dropped: Vec<u64>,
-    /// The segment that was dropped last, whose file the next segment will overwrite. That is
-    /// several times cheaper than writing a new file, for which the kernel must allocate cache
-    /// memory. A segment's file may therefore end with stale bytes.
+    /// The segment that was dropped last, if its file is worth reusing. The next segment overwrites
+    /// that file. Overwriting is several times cheaper than writing a new file, for which the
+    /// kernel must allocate cache memory. A segment's file may therefore end with stale bytes.
     recycled: Option<Segment>,
     retention: Retention,
     /// The time span of the history, in microseconds since 1970. The first number is the time up to

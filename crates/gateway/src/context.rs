@@ -218,9 +218,10 @@ impl CallContext {
         }
     }
 
-    /// The gateway refuses to use the cluster at its configured addresses if that isn't the
-    /// intended cluster (rule S13). Clients then get `Unavailable`, as in an outage. This function
-    /// adds the reason for the refusal to such a status.
+    /// The gateway may refuse to use the clusters at its configured addresses, for example because
+    /// they are unrelated to its own cluster (rule S13 limits when it may change clusters). Clients
+    /// then get `Unavailable`, as in an outage. This function adds the reason for the refusal to
+    /// such a status.
     pub(crate) fn with_refusal(&self, status: Status) -> Status {
         if status.code() == Code::Unavailable
             && let Some(why) = self.client.firm_refusal()

@@ -1,6 +1,7 @@
 //! The I/O side of the learner daemon. It opens the data directory with a storage engine, and
 //! starts the threads that write checkpoints and the history. It also keeps small files, such as
-//! the record of a suspected divergence. The learner role itself is deterministic and does no I/O.
+//! the record of a suspected divergence. The learner role itself is deterministic, and reaches the
+//! disk only through traits, such as `Storage` and `HistoryStore`.
 
 mod checkpoint_thread;
 mod defragmenter;

@@ -1,6 +1,6 @@
-//! Tracks which cluster a client belongs to, for rule S13: a request is answered by the cluster
-//! that its client intends, or not at all. A client uses one cluster at a time, on all of its
-//! connections. Gateways and command-line programs count as clients here.
+//! Tracks which cluster a client belongs to, for rule S13: a running client never leaves a cluster
+//! that can serve it, except for that cluster's recorded successor. A client uses one cluster at a
+//! time, on all of its connections. Gateways and command-line programs count as clients here.
 //!
 //! An `Affiliation` is the state that those connections share. Three modules work with it:
 //!

@@ -1,10 +1,11 @@
-//! Member discovery for clients: finds the cluster that the client intends to use, and that
-//! cluster's current members. Both may have changed since the cluster file was written.
+//! Member discovery for clients: finds the client's cluster, and that cluster's current members.
+//! Both may have changed since the cluster file was written.
 //!
-//! This upholds rule S13: a request is answered by the intended cluster, or not at all. Each dial
-//! has a [`Scope`], and never returns a connection to a cluster outside that scope. The client's
-//! `Affiliation` records which cluster it has chosen. If a dial reaches an unexpected cluster, a
-//! [`Survey`] asks all known addresses which cluster runs there, and the client chooses again.
+//! This upholds rule S13: a running client never leaves a cluster that can serve it, except for
+//! that cluster's recorded successor. Each dial has a [`Scope`], and never returns a connection to
+//! a cluster outside that scope. The client's `Affiliation` records which cluster it has chosen. If
+//! a dial reaches an unexpected cluster, a [`Survey`] asks all known addresses which cluster runs
+//! there, and the client chooses again.
 
 use std::io;
 use std::sync::Arc;

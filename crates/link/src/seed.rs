@@ -8,9 +8,10 @@
 //!
 //! With TLS, the cluster's name comes from the client's own certificate.
 //!
-//! From the client's host, the roster's addresses may lead to a different cluster. So the result is
-//! tied to the ID of the cluster that answered at the seed (rule S13: only the intended cluster may
-//! answer).
+//! From the client's host, the roster's addresses may lead to a different cluster. So the client
+//! starts out belonging to the cluster that answered at the seed. Rule S13 applies from then on: a
+//! running client never leaves a cluster that can serve it, except for that cluster's recorded
+//! successor.
 
 use std::io;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! A *survey* asks every address that a client knows which cluster runs there, and with which
 //! roster. It passes the answers to the client's [`Affiliation`], the state that records which
-//! cluster the client uses. The affiliation then chooses the cluster (rule S13: only the intended
-//! cluster may answer). The survey itself decides only which addresses to ask, and how long to
-//! wait.
+//! cluster the client uses. The affiliation then chooses the cluster (rule S13: a running client
+//! never leaves a cluster that can serve it, except for that cluster's recorded successor). The
+//! survey itself decides only which addresses to ask, and how long to wait.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -75,9 +75,10 @@ impl Monitor {
         Monitor { shared, _tasks: tasks }
     }
 
-    /// The cluster that the monitor polls. The returned `Cluster` is tied to that cluster's
-    /// identity. So a request that uses it never reaches another cluster, even if one answers at
-    /// the same addresses.
+    /// The cluster that the monitor polls. The returned `Cluster` shares the monitor's choice of
+    /// cluster. So a request that uses it goes to the same cluster as the polls, even if several
+    /// clusters answer at the same addresses. Like any client, the monitor may move to a cluster
+    /// that has replaced its own.
     #[doc(hidden)]
     pub fn polled(&self) -> &Cluster {
         &self.shared.cluster

@@ -19,9 +19,10 @@
 //!    know only the old roster, and need the removed acceptors' promises.
 //!
 //! Before step 3 the leader can abort, because no acceptor has recorded anything. Once step 3 has
-//! begun, the change is irrevocable. A new leader whose Phase 1 finds a vote for the next roster
-//! must finish the change (M6). It resumes at step 2, and its barrier is the last slot that Phase 1
-//! found. Clients are served throughout a reconfiguration, and no new ballot is needed.
+//! begun, this leader can't abort. A new leader whose Phase 1 finds a vote for the next roster must
+//! finish the change (M6). It resumes at step 2, without a roll call, and its barrier is the last
+//! slot that Phase 1 found. If Phase 1 finds no such vote, the change is dropped. Clients are
+//! served throughout a reconfiguration, and no new ballot is needed.
 //!
 //! Step 2 counts quorums like Raft's joint consensus (Ongaro and Ousterhout, 2014), but there are
 //! three differences:

@@ -2,11 +2,11 @@
 //! and shared by all its clones. The data says which running cluster the process belongs to, and
 //! where to find the key with which it authenticates to members.
 //!
-//! Code that opens connections needs this data, so that it doesn't switch to another cluster that
-//! answers at the same addresses (safety rule S13). But the public functions take only a `Cluster`,
-//! and new fields in that struct would break its users. So the attachment is stored inside the
-//! `quorums` field, the only field with private contents. The attachment is never compared, hashed,
-//! stored on disk or sent.
+//! Code that opens connections needs this data, to check which cluster has answered (safety rule
+//! S13, which limits when a process may change clusters). But the public functions take only a
+//! `Cluster`, and new fields in that struct would break its users. So the attachment is stored
+//! inside the `quorums` field, the only field with private contents. The attachment is never
+//! compared, hashed, stored on disk or sent.
 
 use std::any::Any;
 use std::hash::{Hash, Hasher};

@@ -27,11 +27,16 @@ pub enum HandoverNote {
     TakeOver {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The leader's [`Fitness::delay_ms`] if it hands over because it is slow, and otherwise 0.
+        /// If slowness is the reason for the handover, this is the leader's [`Fitness::delay_ms`].
+        /// Otherwise it is 0. The receiver compares its own delay with this value, to judge whether
+        /// the handover has helped.
         delay_ms: u64,
     },
-    /// Like [`HandoverNote::Candidate`], from a sender with a handicap. A leader of release 0.1.1
-    /// skips this variant, and therefore doesn't mistake the sender for a healthy candidate.
+    /// Like [`HandoverNote::Candidate`], from a sender with a handicap.
+    ///
+    /// This is a separate variant because release 0.1.1 drops messages with unknown variants. A
+    /// leader of that release would ignore a new field in `Candidate`, and mistake the sender for a
+    /// healthy candidate.
     #[doc(hidden)]
     Fallback(Handicap, Fitness),
     /// The sender's newly measured bandwidth to a quorum, in bytes per second.
@@ -75,8 +80,9 @@ pub struct Fitness {
     pub delay_ms: u64,
 }
 
-/// Latency measurements that the event loop passes to its role, so that a proposer can notice when
-/// it is slow.
+/// Latency measurements with which a proposer notices that it is slow. The proposer's own code has
+/// no clock, so the process that runs it takes the measurements, and passes them to
+/// `Role::on_pace`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Pace {

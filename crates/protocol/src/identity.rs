@@ -1,13 +1,14 @@
 //! Cluster identity: how a process describes its cluster, and how two clusters are related.
 //!
 //! An address doesn't identify a cluster, because hosts are reused, backups are restored for tests,
-//! and old machines come back. This module upholds safety rule S13: a request is answered by the
-//! cluster that its client intends, or not at all.
+//! and old machines come back. This module upholds safety rule S13: a process that has data stays
+//! with the cluster of that data, and a running client never leaves a cluster that can serve it,
+//! except for that cluster's recorded successor.
 //!
-//! As in etcd, a process that has data stays with the cluster ID of that data. Unlike in etcd,
-//! clients keep working across a disaster recovery, although it creates a cluster with a new ID. So
-//! [`relation`] distinguishes such a successor from an unrelated cluster, and the [`policy`]
-//! determines which cluster each kind of process uses.
+//! As in etcd, the data records its cluster's ID. Unlike in etcd, clients keep working across a
+//! disaster recovery, although it creates a cluster with a new ID. So [`relation`] distinguishes
+//! such a successor from an unrelated cluster, and the [`policy`] determines which cluster each
+//! kind of process uses.
 
 pub mod policy;
 mod sightings;

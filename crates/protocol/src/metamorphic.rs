@@ -1,10 +1,12 @@
 //! Metamorphic constants, as in CockroachDB: chunk sizes and limits that tests randomly shrink.
 //!
-//! Tests would rarely fill a chunk of 10,000 keys, so they would miss bugs at its boundary. Each
-//! such constant is therefore a [`Cap`]: it has a range of small values in addition to its
-//! production value, and a seed picks one of them. All processes of a cluster must use the same
-//! seed, or the learners' states could diverge. This is deliberately not a setting: release builds
-//! of the daemons always use the production values.
+//! Tests would rarely fill a chunk of 10,000 keys, so they would miss bugs at its boundary. A
+//! constant like that chunk size is therefore declared as a [`Cap`], which has a range of small
+//! values in addition to its production value. A seed picks one of the small values. All processes
+//! of a cluster must use the same seed, or the learners' states could diverge.
+//!
+//! Users deliberately have no setting that shrinks the caps. Release builds of the daemons always
+//! use the production values.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -40,13 +42,15 @@ pub struct SmallCaps {
     pub with_rules: bool,
 }
 
-/// Keeps the caps of this thread small until it is dropped.
+/// A guard that keeps the caps of this thread small. Dropping the guard restores the previous
+/// configuration.
 #[derive(Debug)]
 #[must_use]
 pub struct SmallCapsGuard(Option<SmallCaps>);
 
 impl<T: Copy + TryFrom<u64> + TryInto<u64>> Cap<T> {
-    /// The size of a chunk, a cache or a queue. It doesn't affect the result of any request.
+    /// The size of a chunk, a cache or a queue. A size doesn't affect the data that clients read or
+    /// write, but some sizes affect the state hash.
     pub const fn size(production: T, small: RangeInclusive<u64>) -> Cap<T> {
         Cap { production, small, is_limit: false }
     }

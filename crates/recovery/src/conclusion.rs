@@ -4,8 +4,9 @@
 //! `synod admin recover --save` saves the conclusion beside the recovered backup. A later recovery
 //! that starts from this backup repeats the conclusion in its own report.
 //!
-//! The strings in these types are only displayed, and never parsed. The types are serialized, so
-//! changing them requires a new format number in `report_file`.
+//! This release only displays the strings in these types. Releases up to 0.1.3 parse them in a
+//! saved report (see `report_file`). The types are serialized, so changing them requires a new
+//! format number in `report_file`.
 
 use serde::{Deserialize, Serialize};
 use synod_protocol::Slot;

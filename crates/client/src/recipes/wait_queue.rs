@@ -171,7 +171,8 @@ impl WaitQueue {
         Ok(Holder::new(ticket, lease))
     }
 
-    /// Joins the queue with a new lease, and keeps the ticket only if it is first immediately.
+    /// If the lock is free, acquires it with a new lease. Otherwise returns `None`, and gives up
+    /// any ticket that this attempt has created.
     pub(super) async fn try_hold(self, ttl: Duration) -> Result<Option<Holder>, RecipeError> {
         // Read the queue first, to avoid any writes if the lock is taken.
         //

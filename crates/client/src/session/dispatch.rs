@@ -20,8 +20,8 @@ use super::writes::{CallId, FollowUp};
 use crate::outcome::{At, Committed, Failure, Results};
 
 impl<T> Session<T> {
-    /// Reports that a dialed connection is up. If several learners were dialed, the client normally
-    /// attaches to the first one that is up, and hangs up on the others.
+    /// Handles a dialed connection that has come up. If several learners were dialed, the client
+    /// normally attaches to the first one that is up, and hangs up on the others.
     pub fn on_link_up(&mut self, node: NodeId, now: Duration) {
         self.compactions.remove(&node);
         if let Some(failover) = self.router.on_link_up(node, self.actor.as_ref(), now, &mut self.effects) {
@@ -29,7 +29,8 @@ impl<T> Session<T> {
         }
     }
 
-    /// Reports the peer's reply to the keepalive of an [`Effect::Ask`](super::Effect::Ask).
+    /// Handles the reply to a keepalive, which [`Effect::Ask`](super::Effect::Ask) told the driver
+    /// to send. Also resets the disk delay to zero if no peer has reported a delay within `LINGER`.
     pub fn on_keepalive_reply(&mut self, node: NodeId, now: Duration) {
         self.router.on_keepalive_reply(node, now);
         if now > self.disk_delay_at + LINGER {
@@ -37,7 +38,7 @@ impl<T> Session<T> {
         }
     }
 
-    /// Reports the latency that slow disks add to a write. While this value isn't zero, peers send
+    /// Records the latency that slow disks add to a write. While this value isn't zero, peers send
     /// it before each reply to a keepalive.
     #[doc(hidden)]
     pub fn on_disk_delay(&mut self, delay: Duration, now: Duration) {
@@ -45,9 +46,10 @@ impl<T> Session<T> {
         self.disk_delay_at = now;
     }
 
-    /// Reports progress of a [transfer](synod_protocol::transport#transfers) (a large message that
-    /// is arriving slowly) to or from `node`. Other messages on that connection are delayed but not
-    /// lost, so their retries are postponed.
+    /// Handles progress of a transfer to or from `node`. A
+    /// [transfer](synod_protocol::transport#transfers) is a large message that takes a long time to
+    /// cross its connection. Other messages on that connection are delayed but not lost, so their
+    /// retries are postponed.
     pub fn on_transfer(&mut self, node: NodeId, now: Duration) {
         self.router.on_transfer(node, now);
         let (until, is_attached) = (now + LINGER, self.router.is_attached_learner(node));
@@ -74,9 +76,12 @@ impl<T> Session<T> {
         }
     }
 
-    /// Reports that the replies of `node` are delayed by a transfer between servers. Large
-    /// proposals aren't retried in the meantime. The client may still fail over from its attached
-    /// learner, because another learner may be unaffected.
+    /// Handles a notice that the replies of `node` are delayed by a transfer between servers. The
+    /// retries of large proposals are postponed, because they could overload a slow link. Small
+    /// proposals are retried as usual.
+    ///
+    /// If `node` is the attached learner, the retries of reads are postponed too. But the client
+    /// may still fail over, because another learner may be unaffected.
     pub fn on_delayed(&mut self, node: NodeId, now: Duration) {
         let until = now + LINGER;
         if self.router.is_rival(node) {
@@ -96,9 +101,9 @@ impl<T> Session<T> {
         }
     }
 
-    /// Reports that these range queries are queued at `learner`, and restarts their timeouts. The
-    /// learner is busy but alive. Resending the queries, to it or to another learner, would only
-    /// spread the overload.
+    /// Handles a notice that these range queries are queued at `learner`, and restarts their
+    /// timeouts. The learner is busy but alive. Resending the queries, to it or to another learner,
+    /// would only spread the overload.
     pub(crate) fn on_queued(&mut self, learner: NodeId, ids: &[u64], now: Duration) {
         if !self.router.is_attached_learner(learner) {
             return;
@@ -118,15 +123,14 @@ impl<T> Session<T> {
         self.queries.postpone_retries(until);
     }
 
-    /// Records whether the client has yet to learn its cluster's ID, although peers have responded.
-    /// This is used in error messages.
+    /// Records, for error messages, whether the cluster's ID is unknown. True means that a
+    /// connection has come up, but no peer has identified the cluster yet.
     pub(crate) fn set_cluster_unknown(&mut self, is_unknown: bool) {
         self.router.set_cluster_unknown(is_unknown);
     }
 
-    /// Records why this client doesn't use the members that respond at its configured addresses.
-    /// For example, they may belong to an unrelated cluster. `None` clears the reason. This is used
-    /// in error messages.
+    /// Records, for error messages, why this client rejects the servers at its configured
+    /// addresses. For example, they may belong to an unrelated cluster. `None` clears the reason.
     pub(crate) fn set_refusal(&mut self, why: Option<String>) {
         self.router.set_refusal(why);
     }
@@ -136,13 +140,13 @@ impl<T> Session<T> {
         self.queries.fail_watches(&Failure::NoQuorum { trouble: Some(why) }, &mut self.effects);
     }
 
-    /// Reports that `node` has rejected this client, because the client's cluster file or
+    /// Records that `node` has rejected this client, because the client's cluster file or
     /// certificate doesn't match. [`Session::on_link_down`] must be called next.
     pub fn on_mismatch(&mut self, node: NodeId, why: String) {
         self.router.on_mismatch(node, why);
     }
 
-    /// Reports that a dial has failed, or that a connection has ended.
+    /// Handles a dial that has failed, or a connection that has ended.
     pub fn on_link_down(&mut self, node: NodeId, why: String, now: Duration) {
         self.on_down(node, DownReason::Other(why), now);
     }
@@ -152,7 +156,7 @@ impl<T> Session<T> {
         self.fail_over(failover, now);
     }
 
-    /// Reports a reconfiguration: the members of `cluster` replace those that the client knew.
+    /// Handles a reconfiguration: the members of `cluster` replace those that the client knew.
     pub fn on_members(&mut self, cluster: &Cluster, now: Duration) {
         if let Some(failover) = self.router.reconfigure(cluster, now, &mut self.random, &mut self.effects) {
             self.fail_over(failover, now);
@@ -170,17 +174,17 @@ impl<T> Session<T> {
         }
     }
 
-    /// Reports that a different cluster now responds at the known addresses. Ends the session and
-    /// the watches, because they belonged to the previous cluster.
+    /// Handles the client's move to a different cluster at the known addresses. Ends the session
+    /// and the watches, because they belonged to the previous cluster.
     pub(crate) fn on_cluster_replaced(&mut self, now: Duration) {
         self.on_session_ended(now);
         self.queries.reset_progress();
         self.queries.fail_watches(&Failure::OTHER_HISTORY, &mut self.effects);
     }
 
-    /// Reports that `learner` can't serve a request yet. The request needs older history, which
-    /// that learner is still fetching from other learners. The client fails over, because another
-    /// learner may be able to serve the request immediately.
+    /// Handles a notice that `learner` can't serve a request yet. The request needs older history,
+    /// which that learner is still fetching from other learners. The client fails over, because
+    /// another learner may be able to serve the request immediately.
     pub(crate) fn on_try_peer(&mut self, learner: NodeId) {
         if self.router.is_attached_learner(learner) && self.router.learner_count() > 1 {
             self.queries.request_failover();
@@ -324,8 +328,9 @@ impl<T> Session<T> {
                 FollowUp::None => {}
                 FollowUp::Fence => self.lifecycle.fence_unknown_writes(now),
                 FollowUp::SessionClosed => self.on_session_ended(now),
-                // Process the remaining replies before ending the session. Each may prove that its
-                // write had no effect, so that the write can be retried in a new session.
+                // Process the remaining replies before ending the session. They may refuse other
+                // writes with `NoSession` too. A write whose only copy was refused had no effect,
+                // so it can be retried in a new session, instead of ending with an unknown outcome.
                 FollowUp::SessionGone => is_session_gone = true,
             }
         }

@@ -42,6 +42,8 @@ pub(super) fn get(table: &Table, key: &[u8], hash: u64) -> Option<InternalValue>
     if table.regions.index.is_some() {
         block = seek(table, block.into_inner(), key)?;
     }
+
+    // The last record of a block may be the large value, which doesn't fit into the prefix.
     if block.end_key()[..] == *key {
         return None;
     }
@@ -78,8 +80,9 @@ fn cached(table: &Table, handle: BlockHandle, read: impl FnOnce(&File) -> Option
 }
 
 fn read_prefix(file: &File, handle: BlockHandle, is_compressed: bool) -> Option<Block> {
-    // Read a little more than the prefix. In LZ4, a large incompressible value is preceded by its
-    // length, which takes one byte for every 255 bytes of the value.
+    // Read a little more than the prefix. LZ4 stores incompressible data as a run of literal bytes,
+    // and a single run may cover both the small records and the large value. The run's length is
+    // stored before the run, and takes one byte for every 255 bytes of the run.
     let size = handle.size() as usize;
     let mut stored = vec![0; size.min(PREFIX_BYTES + size / 255)];
     file.read_exact_at(&mut stored, handle.offset().0).ok()?;
@@ -94,8 +97,8 @@ fn read_prefix(file: &File, handle: BlockHandle, is_compressed: bool) -> Option<
     }
     data.truncate(PREFIX_BYTES);
 
-    // Set the header's length to that of the prefix, because the cache counts it as the entry's
-    // size.
+    // The cache takes a block's size from `uncompressed_length`, so set that field to the size of
+    // the prefix.
     Some(Block { header: Header { uncompressed_length: data.len() as u32, ..header }, data: data.into() })
 }
 

@@ -545,8 +545,9 @@ impl Tree {
         }
     }
 
-    /// Rewrites the whole tree if enough of it is waste. Returns false if the disk has too little
-    /// free space.
+    /// Rewrites the whole tree if enough of it is waste. Returns false if a rewrite is due, but the
+    /// disk has too little free space, or the tree is backing off after a rewrite that filled the
+    /// disk.
     fn reclaim(&self, occasion: Occasion) -> Result<bool, EngineError> {
         let mut rewrites = lock(&self.0.rewrites);
         let space = self.space(&mut rewrites.sampler)?;

@@ -114,7 +114,7 @@ impl CallContext {
                     return Err(taken_effect_error(revision, "are too large for this server's memory"));
                 }
                 // Don't report this error as a timeout. Clients would retry the request, and each
-                // retry would write again and fail in the same way.
+                // retry would write again, and probably fail in the same way.
                 Err(EtcdError::MemoryQuota) => {
                     return Err(taken_effect_error(revision, "are too large for held_bytes"));
                 }

@@ -130,7 +130,8 @@ struct LearnerReports {
     /// The cluster's ID, once its cluster version is known to be at least 6.
     upgraded: Option<ClusterId>,
     lineage: Option<Lineage>,
-    /// The last time, in Unix seconds, at which all running gateways signed their tokens.
+    /// The last time, in Unix seconds, at which no keyless gateway (a gateway too old to sign its
+    /// tokens) was known, backdated by `POLL_TIMEOUT`.
     all_signed_at: u64,
 }
 

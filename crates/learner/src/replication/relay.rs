@@ -150,7 +150,9 @@ impl Relay {
         }
     }
 
-    /// Handles a peer's reply that it hears the leader. The first such peer becomes the relay.
+    /// Handles a peer's reply that it hears the leader. While this learner is cut off, the first
+    /// trusted peer that replies becomes the relay. The relay's later replies keep it from
+    /// expiring.
     pub(crate) fn on_hears_leader<S: Storage>(&mut self, from: LearnerId, state: &State<S>) {
         if !self.is_cut_off() || !state.is_trusted_source(from) || self.via().is_some_and(|peer| peer != from)
         {

@@ -1,9 +1,13 @@
 //! Session expiry: proposes to end the sessions that were idle for their whole time to live.
 //!
-//! Expiry needs no common clock, because each learner counts the ticks of its own timer. If a
-//! session's last renewal stays the same for enough consecutive ticks, the learner proposes to
-//! expire the session. The command takes effect only if that renewal is still the last. A paused
-//! process counts one tick, however long the pause was, and a restarted process counts from zero.
+//! Expiry needs no common clock, because each learner counts the ticks of its own timer. Every
+//! command of a session renews that session, and the slot of its last renewal is recorded. If that
+//! slot stays the same for `TTL_TICKS` ticks, the learner proposes an `Expire` command that names
+//! the slot. The command has no effect if the session has been renewed in a later slot.
+//!
+//! A pause or a restart can only delay an expiry. A paused process counts one tick, however long
+//! the pause was, and a restarted process counts from zero.
+//!
 //! Ticks without a leader don't count, because clients can't renew then, and an expiry would leave
 //! the outcome of their pending writes unknown.
 
@@ -17,13 +21,13 @@ use crate::config::Config;
 use crate::state::State;
 use crate::timer::{Out, Timer};
 
-/// Ticks in a session's time to live.
+/// The number of ticks that make up a session's time to live.
 const TTL_TICKS: u64 = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct SessionExpiry {
-    /// The open sessions at the last tick, in order. Each has the slot of its last renewal, and the
-    /// number of ticks since that renewal was first seen.
+    /// The open sessions at the last tick, sorted by session ID. Each has the slot of its last
+    /// renewal, and the number of ticks since that renewal was first seen.
     seen: Vec<(SessionId, Slot, u64)>,
 }
 
@@ -50,8 +54,8 @@ impl SessionExpiry {
         forwarder.propose(&commands.collect::<Vec<_>>(), state, effects);
     }
 
-    /// Counts one tick for the open sessions. `renewals` must yield them in order, each with its
-    /// last renewal. Returns the sessions that were idle for [`TTL_TICKS`].
+    /// Counts one tick for the open sessions. `renewals` must yield them sorted by ID, each with
+    /// the slot of its last renewal. Returns the sessions that were idle for [`TTL_TICKS`].
     fn count_tick(&mut self, renewals: impl Iterator<Item = (SessionId, Slot)>) -> Vec<(SessionId, Slot)> {
         let mut before = std::mem::take(&mut self.seen).into_iter().peekable();
         let mut idle = Vec::new();

@@ -1,5 +1,6 @@
 //! Watches inbound connections, to keep a server from running an accidental second cluster. This
-//! supports rule S13: a request is answered only by the cluster that its client intends.
+//! complements rule S13, which limits when a running client may change clusters, but doesn't keep a
+//! new client from choosing the wrong cluster.
 //!
 //! Suppose that a cluster starts on one host and grows to three. The first host then loses its
 //! disk, but still has its original configuration. It would form a *twin*: an empty cluster with

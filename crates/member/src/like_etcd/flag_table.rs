@@ -18,7 +18,7 @@ use crate::member_list::Entry;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Treatment {
     Obeyed,
-    /// The flag prevents the start, unless it is false or empty.
+    /// The server refuses to start if the flag is set, unless its value is false or empty.
     Refused,
     /// The flag would make sense in Synod, but isn't supported. It causes a warning, unless it is
     /// false or empty.
@@ -45,8 +45,8 @@ impl Treatment {
 pub struct Row {
     pub treatment: Treatment,
     names: &'static str,
-    /// The name of each flag's type. Empty if the member doesn't use these flags' values, in which
-    /// case any value is accepted.
+    /// The name of each flag's type. Empty if Synod doesn't use these flags' values, in which case
+    /// any value is accepted.
     pub types: &'static [&'static str],
     /// The flags' effect, or the reason why they have none.
     pub text: &'static str,
@@ -127,7 +127,8 @@ macro_rules! table {
             pub check_config: Switch,
             /// Synod's own flag that enables automatic disk replacement.
             pub(super) heal_after: Option<String>,
-            /// How the user wrote each of the etcd flags that has a field here, for error messages.
+            /// The argument, environment variable or config file line that set each etcd flag, for
+            /// quoting in error messages. Only flags with a field in this struct are included.
             pub(super) written: BTreeMap<&'static str, Written>,
             /// The etcd flags that have a field here, and are set to a value other than false.
             pub(super) in_use: BTreeSet<&'static str>,

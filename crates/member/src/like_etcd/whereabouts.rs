@@ -3,18 +3,20 @@
 //!
 //! The other members can't reach such a member, so it reports itself as unhealthy. But correcting
 //! the list needs a quorum, which may need this member's vote. The member therefore sends the other
-//! voting members its actual URL, which it takes from its flags. They use that URL only if all of
-//! these conditions hold:
+//! voting members its actual URL, which it takes from its flags. A voter uses that URL only if all
+//! of these conditions hold:
 //!
 //! - The member doesn't answer at its listed URL.
-//! - The process at the new URL has the member's secret key. They must have confirmed that key
-//!   earlier, while the member's listed URL was still correct.
-//! - They have been without a quorum for a while.
+//! - The process at the new URL has the member's key, which is a secret in the member's data
+//!   directory. The voter must have confirmed that key earlier, while the listed URL was still
+//!   correct.
+//! - The voter has been without a quorum for a while.
 //!
-//! The process at the new URL could be running from a copy of a stopped member's directory. Such a
-//! copy has the key. It also has all votes, so it passes the usual check that a disk hasn't lost
-//! votes (rule S12). Once the copy votes, the real directory lacks that vote, and becomes unusable.
-//! The third condition ensures that this risk is taken only during an outage.
+//! The third condition exists because using the new URL is a risk that is worth taking only during
+//! an outage. The process there could be running from a copy of a stopped member's directory. Such
+//! a copy has the key and all votes, so it passes every check. Once the copy votes, the original
+//! directory lacks that vote, and is refused as a rolled-back disk (rule S12 in
+//! `deploy/docs/specification.md`: a disk that has lost votes isn't counted).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -34,12 +36,14 @@ use crate::wait::{Wait, Waiting};
 
 /// The timeout of a DNS lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long this member's acceptor may take to reply before it is assumed to be blocked in a sync.
+/// How long this member's acceptor may take to reply before it is assumed to be blocked in an
+/// `fsync`.
 const ACCEPTOR_BUSY_AFTER: Duration = Duration::from_millis(250);
 /// How long a quorum must be missing before a member's unlisted URL is accepted, in election
 /// timeouts.
 const OUTAGE_TIMEOUTS: u32 = 3;
-/// A lower bound for that time, so that another member's restart isn't mistaken for an outage.
+/// The minimum time for which a quorum must be missing before an unlisted URL is accepted. It keeps
+/// another member's restart from being mistaken for an outage.
 const MIN_OUTAGE: Duration = Duration::from_secs(5);
 
 /// Checks that this member answers at its listed URL, and checks again whenever that URL changes.
@@ -78,9 +82,10 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
                 continue;
             }
 
-            // The acceptor is the role that answers at the peer URL. It may be silent because it is
-            // waiting for its disk, or because it has stopped until that disk is replaced. So if
-            // the flags agree with the list, blame the URL only if the acceptor answers locally.
+            // If the flags have the listed URL too, that URL may well be correct. The acceptor,
+            // which serves the URL, may just be waiting for its disk, or have stopped until that
+            // disk is replaced. So report the URL as unreachable only if the acceptor replies to a
+            // request from within this process.
             if unlisted.is_empty() {
                 match timeout(ACCEPTOR_BUSY_AFTER, roles.own().probes.report_of(acceptor)).await {
                     Ok(Some(_)) => {}
@@ -151,8 +156,8 @@ pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
             roles.admit_moved(moved.clone());
         }
 
-        // Send the new addresses to the roles in every round, because a role that restarts forgets
-        // them.
+        // Send the new addresses to the roles in every iteration, because a role that restarts
+        // forgets them.
         let list = roles.registry.list();
         let members = moved.iter().filter_map(|(number, url)| Some((list.by_number(*number)?.id, url)));
         let notifications = Vec::from_iter(

@@ -56,7 +56,7 @@ pub(super) struct Continuity<'a> {
 }
 
 impl<'a> Continuity<'a> {
-    /// Finds the last page with entries in the archive's files.
+    /// Finds the archive's last page with entries, unless a gap follows that page.
     pub(super) fn resume(archiver: &'a Archiver<'a>) -> Result<Continuity<'a>, ArchiveError> {
         // A file that can't be read counts as a gap.
         let read = |(_, path): (_, PathBuf)| files::pages(&path).unwrap_or_default().0;

@@ -2,7 +2,7 @@
 //! checks each reply, and keeps the cursor (the position of the next chunk).
 //!
 //! If a learner fails, any other learner with a snapshot of the same slot can resume the transfer
-//! at the cursor. Chunks of other slots are ignored.
+//! at the cursor. A chunk of another slot is never accepted.
 
 use bytes::Bytes;
 use synod_protocol::Slot;

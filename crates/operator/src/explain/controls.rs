@@ -18,8 +18,8 @@ use crate::scoped_cluster::ScopedCluster;
 #[doc(hidden)]
 #[derive(Debug, Default, Serialize)]
 pub struct ControlTrace {
-    /// The recorded messages, oldest first. Repeated messages form one `Run`, which is sorted by
-    /// the time of its last message.
+    /// The recorded messages. Repeated messages form one `Run`. The list is sorted by the time of
+    /// each run's last message, oldest first.
     messages: Vec<Run>,
     /// The processes that didn't reply, or whose release records no control messages.
     silent: Vec<String>,

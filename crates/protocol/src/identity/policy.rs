@@ -1,6 +1,7 @@
 //! The policy that determines which cluster a process uses when several clusters may answer at its
-//! addresses. It upholds safety rule S13: a request is answered by the cluster that its client
-//! intends, or not at all.
+//! addresses. It upholds safety rule S13: a process that has data stays with the cluster of that
+//! data, and a running client never leaves a cluster that can serve it, except for that cluster's
+//! recorded successor. A new client's choice is only as reliable as its configuration.
 //!
 //! The inputs are what the process knows (`Caller`) and the answers that it has collected
 //! (`Sightings`). The result is a `Verdict`: stay, move, wait or refuse. The policy does no I/O,

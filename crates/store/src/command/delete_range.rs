@@ -1,8 +1,12 @@
 //! Deletes many keys at one revision: all keys of a range, or of a lease.
 //!
-//! From cluster version 2 on, at most the first 512 keys are deleted one by one and added to the
-//! state hash. A [range tombstone](crate::range_delete) hides the rest at once. *Tombstone
-//! collection* later counts those keys and removes them from the storage engine.
+//! From cluster version 2 on, a command deletes at most the first 512 keys one by one. A [range
+//! tombstone](crate::range_delete) hides the rest at once. Only the individual deletes are recorded
+//! as mutations in the state hash.
+//!
+//! *Tombstone collection* later removes the hidden keys from the storage engine. It also counts
+//! them, because a delete's result includes the number of deleted keys. Normally, the learner runs
+//! the collection in small steps between later slots.
 
 use std::ops::ControlFlow;
 
@@ -15,22 +19,27 @@ use synod_protocol::{LeaseId, Revision};
 use super::ApplyContext;
 use crate::storage::{PREFETCH_KEYS, Storage};
 
-/// A delete switches to a tombstone after `INLINE_KEYS` keys. A range delete also switches once the
-/// deleted values total `INLINE_BYTES`. Changing these limits would change the state hash, so they
-/// are part of the definition of cluster version 2.
+/// The maximum number of keys of a range or a lease that are deleted one by one. A tombstone covers
+/// the rest. Changing this limit would change the state hash, so it is part of the definition of
+/// cluster version 2.
 const INLINE_KEYS: Cap<usize> = Cap::size(512, 1..=3);
+/// The delete of a range (but not of a lease) also switches to a tombstone once the deleted values
+/// total this many bytes. This limit is part of cluster version 2 too.
 const INLINE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=200);
 /// After a delete of this many keys, the engine gets a hint that scans can skip the range.
 const EMPTY_RANGE_MIN_KEYS: Cap<u64> = Cap::size(100, 1..=4);
-/// The number of bytes that one step of tombstone collection reads when a command runs the
-/// collection itself. No outcome depends on this number.
+/// The number of bytes that `collect_step` reads at a time. A command calls that function if it
+/// can't leave the collection to the learner, for example because a put needs the freed storage
+/// quota. This number affects neither the state nor any command's result.
 const COLLECT_STEP_BYTES: Cap<u64> = Cap::size(64 << 10, 1..=1_000);
 
 impl<S: Storage> ApplyContext<'_, S> {
-    /// Deletes the keys of a range, and returns their number. That number doesn't include the keys
-    /// under a tombstone that is collected later. `step` is the index of this delete in the
-    /// transaction's results. The learner adds the missing number to that result after the
-    /// collection.
+    /// Deletes the keys of a range, and returns how many keys it has counted so far. Keys under a
+    /// tombstone are normally counted later, by the collection.
+    ///
+    /// `step` is the index of this delete's result among the transaction's results. After the
+    /// collection, the learner adds the tombstone's keys to the count at that index. `step` is
+    /// `None` if the results are too large to be returned.
     pub(super) fn remove_range(
         &mut self,
         keys: KeyRange<&[u8]>,
@@ -81,9 +90,12 @@ impl<S: Storage> ApplyContext<'_, S> {
         self.batch_version >= BatchVersion::V2
     }
 
-    /// Deletes `keys` by adding a range tombstone. Normally the keys are counted later, and this
-    /// returns 0. But if the `ApplyObserver` keeps no history, this collects the tombstone at once
-    /// and returns the number of deleted keys.
+    /// Deletes `keys` by adding a range tombstone, and returns how many keys it has counted so far.
+    ///
+    /// On a learner, the `ApplyObserver` (which is notified of a slot's effects) has a history. The
+    /// learner collects the tombstone later to complete that history, so this returns 0. If the
+    /// `ApplyObserver` has no history, as with `()`, no later collection is expected. This function
+    /// then collects the tombstone at once, and returns the number of deleted keys.
     fn remove_by_tombstone(
         &mut self,
         keys: KeyRange,
@@ -100,6 +112,8 @@ impl<S: Storage> ApplyContext<'_, S> {
         );
 
         if let Some(history) = self.observer.past() {
+            // Reserve a place in the history for the deletes, and report that their count is still
+            // to come.
             history.open_hole(keys);
             self.observer.sweeps(revision, step);
             return 0;

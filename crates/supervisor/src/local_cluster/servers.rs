@@ -1,6 +1,7 @@
-//! Tracks which nodes of a local cluster share a process. A server (`synod-server`) runs all roles
-//! that have the same id, such as a1, p1 and l1. The supervisor identifies that process by its
-//! first role, here a1. A node that belongs to no server runs as a separate daemon.
+//! Tracks which roles of a local cluster share a process. A role (also called a *node*) is one
+//! acceptor, proposer or learner. A server (`synod-server`) runs all roles that have the same
+//! number, such as a1, p1 and l1. The supervisor identifies that process by its first role, here
+//! a1. A role that belongs to no server runs as a separate daemon.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;

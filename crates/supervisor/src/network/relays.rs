@@ -2,18 +2,21 @@
 //! Each relay listens at a member's address, and forwards to that member's daemon, which listens on
 //! another port.
 //!
-//! All connections to a member go through the same relay. So the relay identifies the process that
-//! has opened each connection (the *caller*), and blocks the connection if the caller is on another
-//! side. A client reaches all sides, unless `exec` has placed it on one side (see [`Guests`]).
-//!
-//! The torture test uses another design: it gives each process its own proxies to dial, and blocks
-//! the addresses in the roster. That requires forming the cluster with proxy addresses in its
-//! roster, so it doesn't work for an existing cluster. It would also lock out clients that learn
-//! the members' addresses from the roster.
+//! A partition divides the members into *sides* that can't reach each other. All connections to a
+//! member go through the same relay. So the relay identifies the process that has opened each
+//! connection (called the *caller* in this module), and blocks the connection if the caller and the
+//! member are on different sides. A client reaches all sides, unless the command
+//! `synod-supervisor exec` has placed it on one side (see [`Guests`]).
 //!
 //! While a daemon is paused or starved of CPU, its callers keep closing their connections and
 //! reconnecting. The daemon doesn't close its end, so half-closed connections would pile up in the
 //! relay. The relay therefore limits their number.
+//!
+//! An alternative design gives each process its own proxies to dial, and blocks the addresses in
+//! the roster. Synod's fault-injection test (the torture test) works that way. But that design
+//! requires forming the cluster with proxy addresses in its roster, so it doesn't work for an
+//! existing cluster. It would also lock out clients that learn the members' addresses from the
+//! roster.
 
 use std::io;
 use std::sync::Arc;

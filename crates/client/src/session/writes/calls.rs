@@ -86,8 +86,8 @@ pub(super) struct Calls<T> {
     /// The writes with the sequence numbers `low_water_mark`, `low_water_mark + 1`, and so on. The
     /// entry of a completed write is `None`, and is removed once it reaches the front.
     window: VecDeque<Option<CallId>>,
-    /// All writes with lower sequence numbers have completed. Every command carries this mark to
-    /// the cluster.
+    /// All writes with lower sequence numbers have completed. Every write carries this mark to the
+    /// cluster.
     low_water_mark: u64,
     /// The maximum length of `window`.
     window_size: u64,
