@@ -380,7 +380,7 @@ impl Router {
     /// Records that `from` has replied to a write. This proves that the route of proposals works.
     pub(super) fn on_write_reply(&mut self, from: NodeId, now: Duration) {
         self.frugality.iter_mut().for_each(Frugality::on_progress);
-        self.leader.on_progress();
+        self.leader.on_progress(&self.links);
         self.on_read_reply(from, now);
     }
 }

@@ -51,6 +51,9 @@ pub(super) struct LeaderTracker {
     is_presumed_leader: bool,
     /// The suspected proposer, and the time until which hints that name it are ignored.
     suspect: Option<(ProposerId, Duration)>,
+    /// A suspected proposer that may have been deposed without knowing it, because a write then
+    /// succeeded through a learner. Until this time, its proposals go through the learner too.
+    bypassed: Option<(ProposerId, Duration)>,
     /// How many proposals were refused since a command was last applied.
     refusals: u32,
     /// How often a proposer was suspected since a command was last applied.
@@ -67,6 +70,7 @@ impl LeaderTracker {
             proposers,
             is_presumed_leader: false,
             suspect: None,
+            bypassed: None,
             refusals: 0,
             suspicions: 0,
             paused_until: Duration::ZERO,
@@ -111,6 +115,17 @@ impl LeaderTracker {
         self.paused_until
     }
 
+    /// After as many failures as there are proposers, one attempt goes through the learner. The
+    /// learner may reach a leader that this client can't reach.
+    fn is_learners_turn(&self) -> bool {
+        let count = self.proposers.len() as u32;
+        (self.refusals + self.suspicions) % (count + 1) == count
+    }
+
+    fn is_bypassed(&self, proposer: ProposerId, now: Duration) -> bool {
+        self.bypassed.is_some_and(|(bypassed, until)| bypassed == proposer && now < until)
+    }
+
     /// Routes a proposal to the leader, or through the learner `relay` if the leader can't be
     /// reached.
     pub(super) fn route(&mut self, links: &Links, relay: Option<LearnerId>, now: Duration) -> Route {
@@ -118,16 +133,14 @@ impl LeaderTracker {
             return Route::Wait;
         }
 
-        // After as many failures as there are proposers, send one attempt through the learner. The
-        // learner may reach a leader that this client can't reach.
-        let count = self.proposers.len() as u32;
-        if let Some(learner) = relay.filter(|_| (self.refusals + self.suspicions) % (count + 1) == count) {
+        if let Some(learner) = relay.filter(|_| self.is_learners_turn()) {
             return Route::Send(learner.into());
         }
 
         for _ in 0..self.proposers.len() {
             let Some(target) = self.target() else { break };
             match links.availability(target, now) {
+                Availability::Connected if relay.is_some() && self.is_bypassed(target, now) => break,
                 Availability::Connected => return Route::Send(target.into()),
                 // The presumed leader's previous connection attempt failed, so this dial may fail
                 // too. Use the learner instead of waiting.
@@ -214,7 +227,13 @@ impl LeaderTracker {
     }
 
     /// A command was applied, so there is a leader.
-    pub(super) fn on_progress(&mut self) {
+    pub(super) fn on_progress(&mut self, links: &Links) {
+        // A deposed leader neither refuses nor answers, so going back to it would cost a whole
+        // timeout. That doesn't apply to a cluster's only proposer, or to one that is suspected
+        // because its connection broke.
+        if self.is_learners_turn() && self.proposers.len() > 1 {
+            self.bypassed = self.suspect.filter(|(suspect, _)| links.is_up(*suspect));
+        }
         (self.refusals, self.suspicions) = (0, 0);
     }
 }

@@ -341,6 +341,29 @@ fn when_all_proposers_are_silent_a_learner_is_asked() {
     assert!(asked.iter().any(|(to, ..)| matches!(to, NodeId::Learner(_))), "{asked:?}");
 }
 
+/// A deposed leader that is cut off from the acceptors accepts proposals, and never answers them.
+#[test]
+fn a_suspected_proposer_is_bypassed_for_a_while_once_a_learner_has_forwarded_a_write() {
+    let mut harness = Harness::open();
+    let (deposed, _) = target(&mut harness, 1);
+    let learner = (0..1_000).find_map(|_| {
+        harness.advance(ms(1));
+        let (to, tag, _) = harness.proposals().pop().filter(|(to, ..)| *to != deposed)?;
+        if matches!(to, NodeId::Learner(_)) {
+            return Some(to);
+        }
+        harness.not_leader(to, tag, None);
+        None
+    });
+    harness.reply(2, PUT);
+
+    assert_eq!(Some(target(&mut harness, 2).0), learner, "the route that has just worked");
+    harness.reply(3, PUT);
+
+    harness.advance(ms(1_000));
+    assert_eq!(target(&mut harness, 3).0, deposed, "it may lead again by now");
+}
+
 /// Packets vanish but TCP doesn't break: the client reaches the leader through a learner until the
 /// connection works again.
 #[test]
