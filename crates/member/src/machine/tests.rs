@@ -201,6 +201,23 @@ fn s13_a_founder_that_is_called_forms_nothing_until_the_calls_end() {
 }
 
 #[test]
+fn s13_a_waiting_founder_keeps_its_memory_when_its_acceptor_notices_a_mount() {
+    let mut founder = machine("forming");
+    founder.intent.as_mut().unwrap().heal_after = Some(Duration::MAX);
+    step(&mut founder, 0, "claimed");
+
+    let halt = HaltCause::DirectoryLost.because("");
+    let stop = RoleStop { node: AcceptorId(1).into(), halt, is_last: true };
+    let actions = founder.on(Duration::ZERO, Event::RoleStopped(stop));
+    assert!(matches!(actions[..], [Action::End(End::Reopen)]), "it exits: {actions:?}");
+
+    for name in ["begin", "home", "new"] {
+        step(&mut founder, 0, name);
+    }
+    assert_eq!(step(&mut founder, 60, "untouched")[1], "Wait(OtherMembers)");
+}
+
+#[test]
 fn only_a_corrupt_journal_or_an_overtaken_replacement_is_set_aside() {
     use HaltCause::*;
     let listed = DiskId(1);
