@@ -304,7 +304,10 @@ impl FlagTexts {
     }
 
     fn setting(&self, name: &str) -> Option<&Setting> {
-        debug_assert!(OWN_FLAGS.contains(&name) || Row::of(name).is_some(), "--{name} has no row");
+        // A misspelled name in our code would silently read as "not set". The unit tests read every
+        // flag, so they are enough to find one.
+        #[cfg(test)]
+        assert!(OWN_FLAGS.contains(&name) || Row::of(name).is_some(), "--{name} has no row");
         self.0.get(name).or_else(|| self.0.get(&format!("experimental-{name}")))
     }
 }
