@@ -60,8 +60,11 @@ pub(super) struct Dial {
     /// The number of failed attempts, which determines the backoff. It is reset when a connection
     /// has stayed up for `reconnect_max_ms`.
     failures: u32,
-    /// How many hellos have had their timeout shortened since the last successful connection.
+    /// How many hellos have run into a shortened timeout since the last successful connection.
     shortened_hellos: u32,
+    /// The latest address at which a different node answered a hello, such as a spare that has
+    /// taken over this node's former address.
+    wrong_address: Option<String>,
     /// The last logged reason why the node isn't connected.
     logged_error: Option<(Level, String)>,
     /// The time of the first failed attempt since a connection was last opened.
@@ -226,9 +229,15 @@ impl Network {
         for (connection, started_at, timeout) in self.handshakes.timeouts() {
             if now < started_at + timeout {
                 self.wake_by(started_at + timeout);
-            } else {
-                self.on_reply(now, connection, Err(format!("no hello within {timeout:?}")));
+                continue;
             }
+
+            if let Some(Handshake { to, purpose: Purpose::Link(_), .. }) = self.handshakes.get(connection)
+                && timeout < self.hello_timeout()
+            {
+                self.dial_of(*to).shortened_hellos += 1;
+            }
+            self.on_reply(now, connection, Err(format!("no hello within {timeout:?}")));
         }
     }
 
@@ -319,6 +328,10 @@ impl Network {
         self.sync_times.on_disconnect(to);
 
         let address = self.dials[&to].address.clone();
+        if let Ok(Greeting::Refused(HandshakeRefusal::WrongAddress { .. })) = reply {
+            self.dial_of(to).wrong_address = Some(address.clone());
+        }
+
         let foreign = self.foreign_cluster_at(to, &address);
         if let Ok(Greeting::Refused(why)) = &reply
             && (foreign.is_some()
@@ -384,13 +397,20 @@ impl Network {
                 }
             }
             (State::Handshaking | State::BackingOff { .. }, Ok(took)) if !is_foreign => {
+                let is_other_node = dial.wrong_address.as_ref() == Some(&address);
                 if address != dial.address {
                     dial.next_address = Some(address);
+                    // Any member replies with its roster, so this reply says nothing about `to`.
+                    // The address is still tried again, because the node may move back there.
+                    if is_other_node {
+                        return;
+                    }
                 }
+
                 // The node is alive, so stop waiting long for the pending hello. But the hello may
-                // merely be slow, so double the shortened timeout each time that this happens.
+                // merely be slow, so double the shortened timeout each time that it expires.
                 let timeout = Backoff::new(HEAD_START + 3 * took, hello_timeout).delay(dial.shortened_hellos);
-                dial.shortened_hellos += u32::from(self.handshakes.shorten_hello(to, timeout));
+                self.handshakes.shorten_hello(to, timeout);
                 self.wake_by(now);
             }
             _ => {}
@@ -507,6 +527,7 @@ impl Network {
         dial.logged_error = None;
         dial.next_address = None;
         dial.shortened_hellos = 0;
+        dial.wrong_address = None;
         dial.failing_since = None;
     }
 

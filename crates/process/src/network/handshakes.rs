@@ -122,14 +122,15 @@ impl Handshakes {
         })
     }
 
-    /// Lowers the timeout of the pending hello to `to`. Returns whether the hello had a longer
-    /// timeout.
-    pub(super) fn shorten_hello(&mut self, to: NodeId, timeout: Duration) -> bool {
+    /// Lowers the timeout of the pending hello to `to`.
+    pub(super) fn shorten_hello(&mut self, to: NodeId, timeout: Duration) {
         let hello = self.pending.values_mut().find(|pending| {
             let Handshake { to: target, purpose, .. } = &pending.handshake;
             *target == to && matches!(purpose, Purpose::Link(_)) && timeout < pending.timeout
         });
-        hello.map(|pending| pending.timeout = timeout).is_some()
+        if let Some(pending) = hello {
+            pending.timeout = timeout;
+        }
     }
 
     /// Returns the dial number for a new attempt to dial `to`, and remembers it for the callback.

@@ -61,6 +61,16 @@ impl Driver {
         }
     }
 
+    /// The next hello to a1, and its timeout after a1's other address has sent a roster.
+    fn next_hello_while_the_other_address_replies(&mut self) -> (ConnectionId, Duration) {
+        let (connection, address, _) = self.next_greeting(hello);
+        let other = if address == "file:11" { "roster:11" } else { "file:11" };
+        self.network.on_members_fetched(self.now, A1, other.into(), Ok(Duration::ZERO));
+
+        let mut timeouts = self.network.handshakes.timeouts().into_iter();
+        (connection, timeouts.find(|(pending, ..)| *pending == connection).unwrap().2)
+    }
+
     fn wake(&mut self, late: Duration) {
         self.now = self.now.max(self.network.wake_at()) + late;
         assert!(self.now.as_secs() < 60, "it never does that");
@@ -229,14 +239,36 @@ fn i15_a_silent_hello_is_cut_short_although_a_quorum_seems_connected() {
 fn i15_a_slow_process_at_two_addresses_gets_ever_more_time_for_its_hello() {
     let mut driver = Driver::new(P1, "roster");
     let timeouts = [(); 7].map(|()| {
-        let (slow, other) = (driver.next_greeting(hello).0, driver.next_greeting(|_| true).0);
-        driver.reply(other, Greeting::Rosters(driver.network.members()));
-        let mut timeouts = driver.network.handshakes.timeouts().into_iter();
-        let timeout = timeouts.find(|(connection, ..)| *connection == slow).unwrap().2;
-        driver.network.on_ended(driver.now, slow, "too slow".into());
+        let (_, timeout) = driver.next_hello_while_the_other_address_replies();
+        driver.now += timeout;
+        driver.network.expire_handshakes(driver.now);
         timeout.as_millis()
     });
     assert_eq!(timeouts, [250, 500, 1_000, 2_000, 4_000, 5_000, 5_000]);
+}
+
+#[test]
+fn i15_a_hello_that_fails_at_once_does_not_lengthen_the_next_one() {
+    let mut driver = Driver::new(P1, "roster");
+    for _ in 0..7 {
+        let (connection, timeout) = driver.next_hello_while_the_other_address_replies();
+        assert_eq!(timeout, HEAD_START);
+        driver.network.on_ended(driver.now, connection, "nobody listens".into());
+    }
+}
+
+#[test]
+fn i15_another_node_at_a_former_address_does_not_cut_the_hello_short() {
+    let mut driver = Driver::new(P1, "roster");
+    let (at_former_address, _) = driver.next_hello_while_the_other_address_replies();
+    driver.reply(at_former_address, Greeting::Refused(HandshakeRefusal::WrongAddress { expected: A1 }));
+
+    let (at_new_address, timeout) = driver.next_hello_while_the_other_address_replies();
+    assert_eq!(timeout, driver.network.hello_timeout());
+
+    // The node may have moved back.
+    driver.network.on_ended(driver.now, at_new_address, "nobody listens".into());
+    assert_eq!(driver.next_greeting(hello).1, "file:11");
 }
 
 #[test]
