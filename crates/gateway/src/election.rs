@@ -20,6 +20,7 @@ use crate::context::CallContext;
 use crate::convert::{etcd_lease_id, etcd_revision, key_value, parse_lease_id, parse_revision, require_key};
 use crate::error::EtcdError;
 use crate::limits::response_budget::Share;
+use crate::settings::REQUEST_TIMEOUT;
 
 fn no_leader() -> EtcdError {
     EtcdError::Other(Status::unknown("election: no leader"))
@@ -120,6 +121,17 @@ impl CallContext {
     }
 }
 
+/// Waits for `leader`. An election may have no leader for a long time, so `share` gives up any
+/// memory that it has waited for, unless a leader is found soon.
+async fn next_leader<T>(leader: impl Future<Output = T>, share: &mut Share) -> T {
+    let mut leader = std::pin::pin!(leader);
+    if let Ok(found) = tokio::time::timeout(REQUEST_TIMEOUT, &mut leader).await {
+        return found;
+    }
+    share.release();
+    leader.await
+}
+
 /// Streams the current leader, and each later one.
 pub(crate) fn observe(
     ctx: Arc<CallContext>,
@@ -129,27 +141,22 @@ pub(crate) fn observe(
     let observer = ctx.client.wait_queue(&name).observe();
     futures::stream::try_unfold((ctx, name, observer, None), |(ctx, name, mut observer, written)| async {
         drop(written);
-        let mut reservation = ctx.limiter.empty_reservation();
         let mut share = Share::new(&ctx.limiter);
         // The value counts until it is written, and the next one is asked for.
         let leader = loop {
-            let leader = observer.next_ticket().await.map_err(EtcdError::from)?;
-            let bytes = leader.record.value.len();
-            if share.add_buffer(bytes).is_ok() && reservation.grow_or_overdraw(bytes) {
+            let leader = next_leader(observer.next_ticket(), &mut share).await.map_err(EtcdError::from)?;
+            if share.add_buffer(leader.record.value.len()).is_ok() {
                 break leader;
             }
             drop(leader);
-            drop(share);
-            reservation.wait_for_overdraft().await?;
-            share = Share::for_stream(&ctx.limiter, bytes).await?;
-            share.rewind(0);
+            share.wait_to_retry(0).await?;
             observer = ctx.client.wait_queue(&name).observe();
         };
 
         let header = ctx.header(leader.record.stamp.modified);
         Ok(Some((
             LeaderResponse { header, kv: Some(key_value(leader)) },
-            (ctx, name, observer, Some(reservation.with_share(share))),
+            (ctx, name, observer, Some(share.into_reservation())),
         )))
     })
 }

@@ -294,9 +294,9 @@ pub(crate) fn unary_with_tail(message: &impl Framed) -> Result<Response<Body>, S
     Ok(respond(stream::iter([Frame::data(bytes.into()), ok_trailers()])))
 }
 
-/// Responds to a call that has taken effect and can't be repeated. If the response exceeds the
-/// caller's memory quota or the response budget, the outcome is reported as unknown. `share` is
-/// what the call holds for its results already.
+/// Responds to a call that may have taken effect, and so can't be repeated. `share` is what the
+/// call holds for its results already. If the response budget is exhausted, the response counts
+/// against the caller's memory quota. If that is exhausted too, the outcome is reported as unknown.
 pub(crate) fn unary_charged(
     limiter: &Arc<CallerLimiter>,
     message: &impl Message,
@@ -307,9 +307,11 @@ pub(crate) fn unary_charged(
         bytes => {
             let mut share = share.unwrap_or_else(|| Share::new(limiter));
             share.rewind(0);
-            share.add_buffer(bytes).map_err(|_| EtcdError::TimedOut)?;
-            let reservation = limiter.reserve(bytes).map_err(|_| EtcdError::TimedOut)?;
-            Ok(reservation.with_share(share).attach_to_response(unary(message)?))
+            let reservation = match share.add_buffer(bytes) {
+                Ok(()) => share.into_reservation(),
+                Err(_) => limiter.reserve(bytes).map_err(|_| EtcdError::TimedOut)?,
+            };
+            Ok(reservation.attach_to_response(unary(message)?))
         }
     }
 }

@@ -104,14 +104,22 @@ impl CallContext {
     }
 
     async fn keys_of_lease(&self, lease: LeaseId) -> Result<Vec<Bytes>, EtcdError> {
-        let mut keys = Vec::new();
-        let mut reservation = self.limiter.txn_reservation();
         let mut share = Share::new(&self.limiter);
+        loop {
+            match self.collect_keys(lease, &mut share).await {
+                Ok(keys) => return Ok(keys),
+                Err(error) => share.wait_after(error).await?,
+            }
+        }
+    }
+
+    async fn collect_keys(&self, lease: LeaseId, share: &mut Share) -> Result<Vec<Bytes>, EtcdError> {
+        let mut keys = Vec::new();
         let only_keys = Selection { detail: Detail::Key, ..Selection::ALL };
         let mut attached = self.client.list(KeyRange::all()).attached_to(lease).selecting(only_keys);
         while let Some(found) = attached.next().await? {
             share.add_result(size_of::<Bytes>() + found.key.len())?;
-            reservation.grow(size_of::<Bytes>() + found.key.len()).await?;
+            share.check_quota()?;
             keys.push(found.key);
         }
         Ok(keys)

@@ -3,12 +3,13 @@
 //! calls a tenant a `Caller`.
 //!
 //! Each tenant has one [`CallerLimiter`] for all its connections and threads. [`fair_scheduling`]
-//! divides the gateway's time among the tenants, and [`memory_quota`] limits each tenant's memory.
-//! [`request_size`] limits the size of a single request, and [`login_rate_limit`] slows down
-//! password guessing. The [`response_budget`] limits the memory for the responses of all tenants
-//! together.
+//! divides the gateway's time among the tenants. Memory is limited in two ways. Requests, watches
+//! and small responses count against the [`memory_quota`], and are rejected at its limit. Large
+//! responses wait for their turn in the [`response_budget`]. [`request_size`] limits the size of a
+//! single request, and [`login_rate_limit`] slows down password guessing.
 
 mod fair_scheduling;
+mod ledger;
 pub(crate) mod login_rate_limit;
 pub(crate) mod memory_quota;
 pub(crate) mod request_size;
@@ -27,21 +28,18 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::util::lock;
-use response_budget::{CallerUsage, ResponseBudget};
+use memory_quota::QuotaTotal;
+use response_budget::ResponseBudget;
 
 /// A tenant may send large requests only if it has permission for at least one key. A successful
 /// check of that is cached for this long.
 const AUTHORIZATION_TTL: Duration = Duration::from_secs(10);
-/// Maximum number of one tenant's responses that may exceed its memory quota at once. Such an
-/// exception to the quota is called an overdraft.
-const MAX_OVERDRAFTS: usize = 4;
-/// Determines how many fetches from the history a tenant may run at once: its memory quota divided
-/// by this size, but at least two. A lagging watch uses such fetches to get the events that it has
-/// missed. One fetch returns a batch of about a quarter of this size.
-const QUOTA_BYTES_PER_FETCH: usize = 8 << 20;
-/// Determines two limits for the whole process: the number of concurrent fetches from the history,
-/// and the number of jobs on blocking threads. Each limit is the process's memory limit divided by
-/// this size, but at least two. For example, 1 GiB allows 8 fetches and 8 jobs.
+/// Determines how many [scans](CallerLimiter::begin_scan) a tenant may run at once: its memory
+/// quota divided by this size, but at least two.
+const QUOTA_BYTES_PER_SCAN: usize = 8 << 20;
+/// Determines two limits for the whole process: the number of concurrent scans, and the number of
+/// jobs on blocking threads. Each limit is the process's memory limit divided by this size, but at
+/// least two. For example, 1 GiB allows 8 scans and 8 jobs.
 const MEMORY_BYTES_PER_JOB: u64 = 128 << 20;
 
 /// A tenant: the unit of fair scheduling and of the memory quota.
@@ -59,9 +57,10 @@ pub(crate) struct Limiters {
     callers: Mutex<HashMap<Caller, Weak<CallerLimiter>>>,
     /// The memory quota of each tenant, from the setting `held_bytes`.
     quota_bytes: usize,
+    quota_total: QuotaTotal,
     responses: ResponseBudget,
-    /// Permits to fetch a batch of the history, shared by all tenants.
-    history_fetches: Semaphore,
+    /// Permits for scans, shared by all tenants.
+    scans: Semaphore,
     /// Permits for jobs on blocking threads. Each job takes memory for a stack and for a copy of
     /// its message.
     offloaded_jobs: Arc<Semaphore>,
@@ -81,20 +80,10 @@ pub(crate) struct CallerLimiter {
     list_bytes: AtomicUsize,
     /// The memory that currently counts against the tenant's quota.
     reserved_bytes: AtomicUsize,
-    responses: CallerUsage,
-    /// Permits for responses that exceed the memory quota.
-    overdrafts: Arc<Semaphore>,
-    /// Permits for watch events that exceed the memory quota.
-    watch_overdrafts: Arc<Semaphore>,
-    /// Permits to fetch a batch of the history. The memory quota alone can't limit these fetches,
-    /// because a batch can only be charged after it has arrived.
-    history_fetches: Semaphore,
-    /// The permit for one transaction whose results exceed the memory quota.
-    txn_overdraft: Arc<Semaphore>,
-    /// A snapshot download must hold this single permit before it takes one of the `overdrafts`. A
-    /// download can stall for a long time, and this keeps the tenant's downloads from holding more
-    /// than one overdraft.
-    download_overdraft: Arc<Semaphore>,
+    /// The number of the tenant's responses that hold part of the response budget.
+    shares: AtomicUsize,
+    /// Permits for the tenant's scans.
+    scans: Semaphore,
     /// Permits for the tenant's expensive jobs, of which two may run at once: see
     /// [`CallerLimiter::begin_job`] and [`CallerLimiter::offload`].
     jobs: Arc<Semaphore>,
@@ -113,8 +102,9 @@ impl Limiters {
             quantum_bytes: quantum_bytes(tuning),
             callers: Mutex::default(),
             quota_bytes,
-            responses: ResponseBudget::new(memory_bytes),
-            history_fetches: Semaphore::new(max_jobs),
+            quota_total: QuotaTotal::new(memory_bytes, quota_bytes),
+            responses: ResponseBudget::new(memory_bytes, quota_bytes),
+            scans: Semaphore::new(max_jobs),
             offloaded_jobs: Semaphore::new(max_jobs).into(),
         })
     }
@@ -140,12 +130,8 @@ impl Limiters {
             list_window: Semaphore::new(fair_scheduling::LIST_WINDOW_BYTES),
             list_bytes: 0.into(),
             reserved_bytes: 0.into(),
-            responses: CallerUsage::default(),
-            overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
-            watch_overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
-            history_fetches: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_FETCH).clamp(2, 1 << 20)),
-            txn_overdraft: Semaphore::new(1).into(),
-            download_overdraft: Semaphore::new(1).into(),
+            shares: 0.into(),
+            scans: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_SCAN).clamp(2, 1 << 20)),
             jobs: Semaphore::new(2).into(),
             password_checks: Semaphore::new(2),
             authorized_at: None.into(),
@@ -235,12 +221,19 @@ mod tests {
         let [noisy, same, quiet] = callers();
         let bytes = noisy.reserve(60_000).unwrap().attach_to_bytes("unread".into());
         assert!(same.reserve(60_000).is_err() && quiet.reserve(60_000).is_ok());
-        let mut responses = [(); 5].map(|()| same.empty_reservation());
-        assert_eq!(
-            responses.each_mut().map(|reservation| reservation.grow_or_overdraw(9_999)),
-            [true, true, true, true, false]
-        );
-        drop((bytes, responses));
+        drop(bytes);
         assert!(same.reserve(100_000).is_ok());
+    }
+
+    #[test]
+    fn i14_all_quotas_together_leave_memory_for_a_modest_tenant() {
+        let shared = Limiters::new(&Tuning { held_bytes: 128 << 20, ..Tuning::default() }, 256 << 20);
+        let [first, second] = ["first", "second"].map(|name| shared.of(Caller::User(name.into())));
+        let held = first.reserve(128 << 20).unwrap();
+        assert!(second.reserve(20 << 20).is_err(), "I14: the quotas add up to more than the memory");
+        assert!(second.reserve(6 << 20).is_ok(), "A8: one large request is refused");
+
+        drop(held);
+        assert!(second.reserve(128 << 20).is_ok());
     }
 }

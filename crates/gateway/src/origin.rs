@@ -77,6 +77,10 @@ impl Origin {
         Origin { peer: Arc::clone(peer), method, progress: (method == "Watch").then(ReadProgress::new) }
     }
 
+    pub(crate) fn method(&self) -> &'static str {
+        self.method
+    }
+
     pub(crate) fn progress(&self) -> Option<&ReadProgress> {
         self.progress.as_ref()
     }

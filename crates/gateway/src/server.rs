@@ -47,11 +47,13 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use crate::authentication::{Logins, TokenConfig};
+use crate::limits::Limiters;
 use crate::membership::{FirstPort, Membership, scheme};
 use crate::metrics::{self, Exporter};
 use crate::server::client_pool::ClientPool;
 use crate::server::port::{Port, Socket};
 use crate::server::rules::PortPlan;
+use crate::server::write_buffer::Unsent;
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 
 /// The number of workers on a virtual host, which is a simulated machine in tests. These workers
@@ -339,12 +341,15 @@ async fn run_worker(
 ) {
     let cluster = membership.cluster().clone();
     let stopping = watch::Sender::new(());
+    let limiters = Arc::clone(membership.limiters());
+    let unsent = Unsent::default();
     let pool = Arc::new(ClientPool::new(cluster, Options { deadline: REQUEST_TIMEOUT }, membership, logins));
 
     while let Some((socket, port)) = connections.recv().await {
         let (pool, exporter, stopping) = (Arc::clone(&pool), Arc::clone(&exporter), stopping.subscribe());
+        let unsent = unsent.clone();
         host::spawn(async move {
-            if let Err(error) = connection::serve(pool, exporter, port, socket, stopping).await {
+            if let Err(error) = connection::serve(pool, exporter, port, socket, stopping, unsent).await {
                 debug!(%error, "a connection has ended");
             }
         });
@@ -357,7 +362,7 @@ async fn run_worker(
         () = stopping.closed() => {}
         // A connection with a watch never closes by itself. So also stop waiting when the remaining
         // RPCs are all long-lived, or when the timeout expires.
-        _or_timed_out = tokio::time::timeout(REQUEST_TIMEOUT + 2 * DRAIN_QUIET, until_quiet()) => {}
+        _or_timed_out = tokio::time::timeout(REQUEST_TIMEOUT + 2 * DRAIN_QUIET, until_quiet(&limiters, &unsent)) => {}
     }
 
     // Close the worker's sessions. If that takes long, drop `draining` so that the shutdown can
@@ -369,13 +374,14 @@ async fn run_worker(
     }
 }
 
-/// Completes once no short RPC has been in progress for [`DRAIN_QUIET`]. All RPCs are short except
-/// streams, `Lock` and `Campaign`.
-async fn until_quiet() {
+/// Completes once no short RPC has been in progress for [`DRAIN_QUIET`], and all responses that
+/// have begun are sent. All RPCs are short except streams, `Lock` and `Campaign`.
+async fn until_quiet(limiters: &Limiters, unsent: &Unsent) {
     loop {
         let before = metrics::short_calls();
         tokio::time::sleep(DRAIN_QUIET).await;
-        if before.open == 0 && before == metrics::short_calls() {
+        let is_sending = limiters.has_large_responses() || unsent.is_marked();
+        if before.open == 0 && before == metrics::short_calls() && !is_sending {
             return;
         }
     }

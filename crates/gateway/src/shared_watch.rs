@@ -192,6 +192,11 @@ impl SharedWatch {
         self.poll.is_some()
     }
 
+    /// Leaves the poll in flight, so that its result isn't kept in memory for this watch.
+    pub(crate) fn leave_poll(&mut self) {
+        self.poll = None;
+    }
+
     /// Moves the watch back, so that it returns the changes after this revision again.
     pub(crate) fn rewind(&mut self, after: Revision) {
         (self.position.cursor, self.poll) = (WatchCursor { revision: after, more: 0 }, None);

@@ -12,6 +12,7 @@
 //! As in etcd, watches need no quorum, and wait through any outage: Go's client recreates its
 //! watches after each reconnect, and never revives one that was cancelled.
 
+mod backlog;
 mod response_queue;
 mod responses;
 mod watcher;
@@ -32,7 +33,7 @@ use tonic::Status;
 use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use response_queue::{Charge, ResponseSender, response_queue};
+use response_queue::{ResponseSender, response_queue};
 use watcher::{Watcher, WatcherCommand, as_go_prints, cancel_reason};
 
 use crate::authentication::identity::Login;
@@ -102,7 +103,7 @@ pub(crate) fn watch(
         let serve = async {
             if let Err(status) = session.serve(requests).await {
                 // This fails only if the client has gone.
-                let _ = sender.send(Err(status), Charge::None).await;
+                let _ = sender.send(Err(status), None).await;
             }
             // A client that has closed its side of the stream still receives events.
             std::future::pending().await
@@ -111,7 +112,7 @@ pub(crate) fn watch(
             biased;
             () = sender.closed() => {}
             () = sender.stalled(origin.progress()) => {
-                origin.evict("it reads no watch events, and its caller's held_bytes are used up, or other requests wait for memory");
+                origin.evict("it has stopped reading watch events, and other requests wait for memory");
             }
             () = serve => {}
         }
@@ -215,7 +216,16 @@ impl WatchSession {
 
     /// Ends watches whatever they wait for, and answers in the order of the requests.
     async fn cancel_watches(&mut self, ids: Vec<i64>) {
+        if ids.is_empty() {
+            return;
+        }
+
+        // A watcher must not be stopped between two fragments. Go's client would take the next
+        // response of another watch for a fragment too, and lose its events.
+        let no_fragments = self.sender.between_responses().await;
         ids.iter().filter_map(|id| self.watchers.get(id)).for_each(|watch| watch.task.abort());
+        drop(no_fragments);
+
         for id in ids {
             match self.watchers.remove(&id) {
                 // No event may follow the response.
@@ -225,7 +235,7 @@ impl WatchSession {
             }
             let header = self.ctx.header(self.ctx.membership.poller().high_water().get());
             let response = WatchResponse { header, watch_id: id, canceled: true, ..WatchResponse::default() };
-            let _closed = self.sender.send(Ok(vec![response]), Charge::None).await;
+            let _closed = self.sender.send(Ok(vec![response]), None).await;
         }
     }
 
@@ -383,10 +393,7 @@ impl WatchSession {
     async fn send_response(&self, response: WatchResponse) {
         let _closed = self
             .sender
-            .send(
-                Ok(vec![WatchResponse { header: self.ctx.header(self.revision), ..response }]),
-                Charge::None,
-            )
+            .send(Ok(vec![WatchResponse { header: self.ctx.header(self.revision), ..response }]), None)
             .await;
     }
 

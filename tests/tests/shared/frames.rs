@@ -62,6 +62,14 @@ impl Call {
         let _ended = self.requests.send_data(Bytes::new(), true);
     }
 
+    /// Waits until the response has begun, without reading any of it.
+    pub(crate) async fn begin(&mut self) -> Result<(), h2::Error> {
+        if self.body.is_none() {
+            self.body = Some((&mut self.response).await?.into_body());
+        }
+        Ok(())
+    }
+
     /// The next response, `None` after the last, or the error of the connection.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, h2::Error> {
         self.next_slowly(Duration::ZERO).await
@@ -72,10 +80,8 @@ impl Call {
         &mut self,
         pause: Duration,
     ) -> Result<Option<A>, h2::Error> {
-        let body = match &mut self.body {
-            Some(body) => body,
-            none => none.insert((&mut self.response).await?.into_body()),
-        };
+        self.begin().await?;
+        let body = self.body.as_mut().unwrap();
         loop {
             let length = self.unread.get(1..5).map(|mut length| length.get_u32() as usize);
             if let Some(length) = length.filter(|length| self.unread.len() >= 5 + length) {

@@ -17,6 +17,7 @@ mod receipts;
 mod response_budget;
 pub(crate) mod server;
 mod shared_leases;
+mod sharing;
 mod shortcuts;
 mod space;
 mod streams;

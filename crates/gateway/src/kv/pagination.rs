@@ -117,6 +117,11 @@ impl RangeCursor {
         self.count += 1;
     }
 
+    /// The maximum size of one reply from a learner, which also bounds the size of one entry.
+    pub(crate) fn reply_bytes(&self) -> usize {
+        self.reply_bytes
+    }
+
     pub(crate) fn request(&self) -> &RangeRequest {
         &self.request
     }
@@ -252,9 +257,25 @@ impl KeyOrderPager {
         if let Some(share) = share
             && page.header.is_none()
         {
-            share.add_buffer(self.cursor.reply_bytes)?;
+            let page_bytes = page.kvs.iter().map(memory_bytes).sum();
+            share.add_buffer(self.later_bytes(page_bytes).await?)?;
         }
         Ok(page)
+    }
+
+    /// The memory that the rest of the read needs, in addition to `page_bytes` of its first page.
+    async fn later_bytes(&self, page_bytes: usize) -> Result<usize, EtcdError> {
+        if !self.list.has_last_page() {
+            return Ok(PAGE_BYTES.get().saturating_sub(page_bytes) + self.cursor.reply_bytes);
+        }
+
+        // All entries have arrived, so this doesn't wait.
+        let mut rest = self.list.fork();
+        let mut bytes = self.lookahead.as_ref().map_or(0, memory_bytes);
+        while let Some(kv) = rest.next().await?.map(key_value) {
+            bytes += memory_bytes(&kv);
+        }
+        Ok(bytes)
     }
 
     /// Reads the first page of a serializable read. Retries until the learner has reached the
@@ -308,8 +329,12 @@ impl KeyOrderPager {
         }
 
         while let Some(kv) = self.next_match().await? {
-            if let Some(share) = &mut share {
-                share.add_buffer(memory_bytes(&kv))?;
+            if let Some(share) = &mut share
+                && let Err(error) = share.add_buffer(memory_bytes(&kv))
+            {
+                // Let the request wait once, for all the memory that it needs.
+                share.expect_buffer(self.later_bytes(bytes).await? + memory_bytes(&kv));
+                return Err(error);
             }
 
             // The first page of a sorted read is fetched with values, but later pages can be

@@ -2,11 +2,8 @@
 //! sets `serializable`, a read is linearizable (rule S10: it sees every write that was acknowledged
 //! before it began).
 //!
-//! A response counts against two memory limits:
-//!
-//! - Its `Share` is its part of the *response budget*, a limit for all tenants together.
-//! - Its `Reservation` is its part of its tenant's *memory quota*. A response that doesn't fit into
-//!   the quota needs one of the tenant's few *overdraft permits*.
+//! A response's `Share` is its part of the *response budget*, a memory limit for all tenants
+//! together. A read that finds no memory drops its data, waits for its turn, and starts again.
 
 use bytes::Bytes;
 use futures::future::join;
@@ -23,11 +20,11 @@ use crate::context::CallContext;
 use crate::convert::{key_range, key_value, parse_revision};
 use crate::error::EtcdError;
 use crate::grpc;
-use crate::kv::pagination::{KEY_OVERHEAD_BYTES, KeyOrderPager, PAGE_BYTES, RangeCursor, memory_bytes};
+use crate::kv::pagination::{KeyOrderPager, PAGE_BYTES, RangeCursor, memory_bytes};
 use crate::kv::range_options::{
     build_range_response, is_filtered, is_key_order, is_partial, read_consistency, validate_range,
 };
-use crate::kv::sorted_range::{PASS_BYTES, SortedPager};
+use crate::kv::sorted_range::SortedPager;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 use crate::limits::response_budget::Share;
 
@@ -45,9 +42,6 @@ const PART_BYTES: Cap<usize> = Cap::size(256 << 10, 100..=220);
 /// How many times a read restarts at a newer revision, if compactions keep removing the revision
 /// that it is reading.
 const MAX_RESTARTS: usize = 32;
-/// A sorted read whose limit is at most this number needs little memory, so it doesn't wait for an
-/// overdraft permit before it starts.
-const SMALL_SORT_KEYS: Cap<i64> = Cap::size(16, 1..=2);
 
 /// Reads the remaining pages of a range, in the order that the request specifies.
 pub(crate) enum RangePager {
@@ -231,80 +225,64 @@ impl CallContext {
     }
 
     /// Returns the whole response if it is short. For a long response, returns its beginning and a
-    /// pager for the rest. The returned reservation and `share` account for the buffered data.
+    /// pager for the rest. `share` accounts for the buffered data.
     pub(crate) async fn begin_range(
         &self,
         request: RangeRequest,
         share: &mut Share,
-    ) -> Result<(RangeResponse, Option<RangePager>, Reservation), EtcdError> {
-        let mut reservation = self.limiter.empty_reservation();
-        // A sorted read uses its memory before it returns the first page. Reserving memory
-        // afterwards would be too late, so the read waits for an overdraft permit in advance.
-        let mut needs_overdraft =
-            !is_key_order(&request) && !(1..=SMALL_SORT_KEYS.get()).contains(&request.limit);
+    ) -> Result<(RangeResponse, Option<RangePager>), EtcdError> {
         let mut restarts = 0..MAX_RESTARTS;
-
         loop {
             share.rewind(0);
-            if needs_overdraft {
-                needs_overdraft = false;
-                share.trim();
-                reservation.wait_for_overdraft().await?;
-            }
-            match self.buffer_range(request.clone(), &mut reservation, share).await {
-                Ok(Some((first, rest))) => return Ok((first, rest, reservation)),
-                Ok(None) => needs_overdraft = true,
-                Err(EtcdError::OverBudget) => {
-                    reservation.release_bytes();
-                    share.wait_to_retry(0).await?;
-                }
+            match self.buffer_range(request.clone(), share).await {
+                Ok(begun) => return Ok(begun),
                 // The current revision was compacted during the read. Restart at a newer revision.
-                Err(EtcdError::Compacted) if request.revision <= 0 && restarts.next().is_some() => {
-                    reservation.release_bytes();
-                }
-                Err(error) => return Err(error),
+                Err(EtcdError::Compacted) if request.revision <= 0 && restarts.next().is_some() => {}
+                Err(error) => share.wait_after(error).await?,
             }
         }
     }
 
     /// Buffers the first pages, and returns them with a pager for the rest, if there is a rest.
-    /// Returns `None` if the pages exceed the tenant's memory quota and no overdraft permit is
-    /// free.
     async fn buffer_range(
         &self,
         request: RangeRequest,
-        reservation: &mut Reservation,
         share: &mut Share,
-    ) -> Result<Option<(RangeResponse, Option<RangePager>)>, EtcdError> {
-        let mut try_reserve = |page: &RangeResponse| {
-            reservation.grow_or_overdraw(2 * page.encoded_len() + KEY_OVERHEAD_BYTES * page.kvs.len())
-        };
+    ) -> Result<(RangeResponse, Option<RangePager>), EtcdError> {
         if request.range_end.is_empty() {
-            return Ok(Some((self.range(request, share).await?, None)).filter(|(all, _)| try_reserve(all)));
+            return Ok((self.range(request, share).await?, None));
         }
 
         let mut permit = self.limiter.begin_list().await;
-        let (first, mut pager) = self.first_page(request, share).await?;
-        let mut first = Some(first);
-        let mut kvs = Vec::new();
-        for _ in 0..BUFFERED_PAGES.get() {
-            let page = match first.take() {
-                Some(first) => first,
-                None if share.add_optional_buffer(self.max_page_bytes()) => pager.next(None).await?,
-                None => break,
-            };
-            permit.add(page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum());
-            if !try_reserve(&page) {
-                return Ok(None);
-            }
-            kvs.extend(page.kvs);
-            if page.header.is_some() {
-                share.rewind(0);
-                share.add_buffer(kvs.iter().map(memory_bytes).sum())?;
-                return Ok(Some((RangeResponse { kvs, ..page }, None)));
+        let (mut buffered, mut pager) = self.first_page(request, share).await?;
+        for _ in 1..BUFFERED_PAGES.get() {
+            if !self.buffer_page(&mut buffered, &mut pager, share).await? {
+                break;
             }
         }
-        Ok(Some((RangeResponse { kvs, ..RangeResponse::default() }, Some(pager))))
+
+        permit.add(buffered.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum());
+        let rest = buffered.header.is_none().then_some(pager);
+        Ok((buffered, rest))
+    }
+
+    /// Appends the next page to `buffered`. Returns false if there is none, or if memory is scarce.
+    async fn buffer_page(
+        &self,
+        buffered: &mut RangeResponse,
+        pager: &mut RangePager,
+        share: &mut Share,
+    ) -> Result<bool, EtcdError> {
+        let max_bytes = self.max_page_bytes();
+        if buffered.header.is_some() || !share.add_optional_buffer(max_bytes) {
+            return Ok(false);
+        }
+
+        let mut page = pager.next(None).await?;
+        share.remove_buffer(max_bytes.saturating_sub(page.kvs.iter().map(memory_bytes).sum()));
+        buffered.kvs.append(&mut page.kvs);
+        *buffered = RangeResponse { kvs: std::mem::take(&mut buffered.kvs), ..page };
+        Ok(true)
     }
 
     /// The maximum size of a page, which may exceed `PAGE_BYTES` by one value.
@@ -321,23 +299,19 @@ impl CallContext {
                     let bytes @ SMALL_MESSAGE_BYTES.. = response.encoded_len() else {
                         return grpc::unary(&response);
                     };
-                    let mut reservation = self.limiter.empty_reservation();
-                    if reservation.grow_or_overdraw(bytes) {
-                        return Ok(reservation.with_share(share).attach_to_response(grpc::unary(&response)?));
-                    }
+                    return Ok(share.into_encoded(bytes).attach_to_response(grpc::unary(&response)?));
                 }
-                Err(EtcdError::OverBudget) => share.wait_to_retry(0).await?,
-                Err(error) => return Err(error.into()),
+                Err(error) => Box::pin(share.wait_after(error)).await?,
             }
         }
 
         Box::pin(async {
-            let (first, rest, mut reservation) = self.begin_range(request, &mut share).await?;
-            let response = match rest {
-                Some(rest) => self.long_response(first, rest, &mut reservation, &mut share).await?,
-                None => grpc::unary(&first)?,
+            let (first, rest) = self.begin_range(request, &mut share).await?;
+            let Some(rest) = rest else {
+                return Ok(share.into_encoded(first.encoded_len()).attach_to_response(grpc::unary(&first)?));
             };
-            Ok(reservation.with_share(share).attach_to_response(response))
+            let response = self.long_response(first, rest, &mut share).await?;
+            Ok(share.into_reservation().attach_to_response(response))
         })
         .await
     }
@@ -349,23 +323,13 @@ impl CallContext {
         &self,
         mut buffered: RangeResponse,
         mut rest: RangePager,
-        reservation: &mut Reservation,
         share: &mut Share,
     ) -> Result<Response<Body>, Status> {
         for _ in 0..OPTIONAL_PAGES.get() {
-            if !share.add_optional_buffer(self.max_page_bytes()) {
+            if !self.buffer_page(&mut buffered, &mut rest, share).await? {
                 break;
             }
             self.limiter.take_turn(PAGE_BYTES.get()).await;
-            let mut page = rest.next(None).await?;
-            // Keep the page even if it doesn't fit into the quota. `buffer_range` has reserved
-            // twice the size of the earlier pages, so the reservation has space for one more page.
-            let fits = reservation.grow_refetchable(page.kvs.iter().map(memory_bytes).sum());
-            buffered.kvs.append(&mut page.kvs);
-            buffered = RangeResponse { kvs: buffered.kvs, ..page };
-            if !fits || buffered.header.is_some() {
-                break;
-            }
         }
 
         let mut length = buffered.encoded_len();
@@ -374,6 +338,7 @@ impl CallContext {
             second_pass = rest.second_pass().stream().boxed();
             let measured = rest.stream().try_fold(0, |sum, page| async move {
                 self.limiter.take_turn(PAGE_BYTES.get()).await;
+                self.limiter.note_progress();
                 Ok(sum + page.encoded_len())
             });
             length += measured.await?;
@@ -402,23 +367,34 @@ impl CallContext {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
 
-        let mut reservation = self.limiter.empty_reservation();
-        // A sorted read needs much more memory than its pages, so it always needs an overdraft
-        // permit.
-        let is_sorted = !is_key_order(&request);
-        if is_sorted || !reservation.grow_or_overdraw(self.streamed_list_bytes()) {
-            reservation.wait_for_overdraft().await?;
-        }
-        let heap_bytes = if is_sorted { PASS_BYTES.get() / 2 } else { 0 };
-        let share = Share::for_stream(&self.limiter, self.streamed_list_bytes() + heap_bytes).await?;
-        let reservation = reservation.with_share(share);
+        let mut share = Share::new(&self.limiter);
+        let (first, pager) = loop {
+            match self.begin_stream(request.clone(), &mut share).await {
+                Ok(begun) => break begun,
+                Err(error) => share.wait_after(error).await?,
+            }
+        };
 
+        let rest = first.header.is_none().then(|| pager.stream());
+        let pages = stream::iter([Ok(first)]).chain(stream::iter(rest).flatten());
+        Ok((
+            pages.map_ok(|page| RangeStreamResponse { range_response: Some(page) }),
+            share.into_reservation(),
+        ))
+    }
+
+    /// Reads the first page of a RangeStream, which shows how much memory the stream needs.
+    async fn begin_stream(
+        &self,
+        request: RangeRequest,
+        share: &mut Share,
+    ) -> Result<(RangeResponse, RangePager), EtcdError> {
         let mut cursor = self.cursor(request).await?;
-        if !is_sorted {
+        if is_key_order(cursor.request()) {
             cursor.cut_for_stream();
         }
-        let pages = RangePager::new(cursor).stream();
-        Ok((pages.map_ok(|page| RangeStreamResponse { range_response: Some(page) }), reservation))
+        let mut pager = RangePager::new(cursor);
+        Ok((pager.next(Some(share)).await?, pager))
     }
 }
 

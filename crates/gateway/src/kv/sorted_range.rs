@@ -34,10 +34,12 @@ use crate::limits::response_budget::Share;
 use crate::list_keeper::ListKeeper;
 
 /// The memory that one pass may use.
-pub(crate) const PASS_BYTES: Cap<usize> = Cap::size(16 << 20, 100..=400);
+const PASS_BYTES: Cap<usize> = Cap::size(16 << 20, 100..=400);
 /// If a pass has left out the values, a page has at most this many keys, because each value needs a
 /// separate read.
 const MAX_FETCHED_KEYS: Cap<usize> = Cap::size(256, 1..=3);
+/// A read whose limit is at most this number returns far less than it scans.
+const FEW_KEYS: Cap<usize> = Cap::size(16, 1..=2);
 
 /// An entry that is ordered by the request's sort order.
 #[derive(Clone, PartialEq, Eq)]
@@ -64,7 +66,11 @@ struct Scan {
 }
 
 impl Scan {
-    async fn begin(start: RangeCursor, mut share: Option<&mut Share>) -> Result<Scan, EtcdError> {
+    async fn begin(
+        start: RangeCursor,
+        heap_bytes: usize,
+        mut share: Option<&mut Share>,
+    ) -> Result<Scan, EtcdError> {
         let mut rest = start.pager();
         let first = rest.next(share.as_deref_mut()).await?;
         if let Some(share) = share
@@ -73,7 +79,7 @@ impl Scan {
             // `share` is the response's part of the gateway's memory budget. The budget sets aside
             // two bytes for each byte that is charged: one for the data, and one for its encoded
             // copy. The heap has no encoded copy, so charge only half of its size.
-            share.add_buffer(PASS_BYTES.get() / 2)?;
+            share.add_buffer(heap_bytes / 2)?;
         }
 
         let keeper = first.header.is_none().then(|| rest.keeper());
@@ -127,7 +133,44 @@ impl SortedPager {
     }
 
     /// Reads the next page, as [`KeyOrderPager::next`] does.
-    pub(crate) async fn next(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
+    pub(crate) async fn next(&mut self, share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
+        match share {
+            Some(share) if self.scan.is_none() && self.remaining <= FEW_KEYS.get() => {
+                self.select_few(share).await
+            }
+            share => self.read_page(share).await,
+        }
+    }
+
+    /// Reads the first page of a request for a few keys, such as the last key of a range. The pass
+    /// needs its buffers only briefly, however slowly the client reads. So it doesn't wait behind
+    /// other responses for them, and `share` is charged only for what the pass leaves behind.
+    async fn select_few(&mut self, share: &mut Share) -> Result<RangeResponse, EtcdError> {
+        let unread = self.clone();
+        let first_attempt = self.read_page(Some(&mut Share::new(share.limiter()))).await;
+        let page = match first_attempt {
+            Err(EtcdError::OverBudget) => {
+                *self = unread;
+                let _permits = share.limiter().begin_scan().await;
+                self.read_page(None).await?
+            }
+            page => page?,
+        };
+
+        let mut bytes = page.kvs.iter().map(memory_bytes).sum();
+        if page.header.is_none() {
+            bytes += PAGE_BYTES.get() + self.start.reply_bytes() + self.heap_bytes() / 2;
+        }
+        share.add_buffer(bytes)?;
+        Ok(page)
+    }
+
+    /// The most memory that the entries of one pass can take.
+    fn heap_bytes(&self) -> usize {
+        self.remaining.saturating_mul(self.start.reply_bytes()).min(PASS_BYTES.get())
+    }
+
+    async fn read_page(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         let kvs = loop {
             if self.buffered.len() == 0 {
                 self.pass(share.take()).await?;
@@ -183,7 +226,10 @@ impl SortedPager {
         self.buffered = Default::default();
         let scan = match &self.scan {
             Some(scan) => Arc::clone(scan),
-            None => Arc::clone(self.scan.insert(Scan::begin(self.start.clone(), share).await?.into())),
+            None => {
+                let scan = Scan::begin(self.start.clone(), self.heap_bytes(), share).await?;
+                Arc::clone(self.scan.insert(scan.into()))
+            }
         };
         self.start.pin_revision_of(scan.rest.cursor());
 

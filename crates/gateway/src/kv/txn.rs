@@ -311,7 +311,6 @@ impl CallContext {
     ) -> Result<(Vec<Prefetched>, Guards), EtcdError> {
         let mut prefetched = Vec::new();
         let mut guards = Guards::default();
-        let mut reservation = self.limiter.txn_reservation();
         let mut changed = None;
 
         let operations = operations(request);
@@ -366,7 +365,7 @@ impl CallContext {
                 Some(Prefetched::Current(record)) => record.value.len(),
                 Some(Prefetched::Refused(..)) | None => 0,
             };
-            reservation.grow(bytes).await?;
+            share.check_quota()?;
             self.limiter.take_turn(bytes).await;
         }
 

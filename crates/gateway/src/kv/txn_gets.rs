@@ -56,10 +56,7 @@ impl CallContext {
         let read = |get: RangeRequest| async move {
             let mut share = Share::new(&self.limiter);
             let range = self.range(RangeRequest { serializable, ..get }, &mut share).await?;
-            let mut reservation = self.limiter.empty_reservation();
-            // The data counts twice, because the encoded response is a second copy.
-            let fits = reservation.grow_for_response(2 * range.encoded_len());
-            if fits { Ok((range, (reservation, share))) } else { Err(EtcdError::Busy) }
+            Ok::<_, EtcdError>((range, share.into_reservation()))
         };
 
         let replies = match try_join_all(gets.into_iter().cloned().map(read)).await {

@@ -8,8 +8,7 @@
 //!   succeeded, and at which revision the keys changed. The other results follow from the keys at
 //!   the previous revision, which any learner can read from its history.
 //!
-//! The results count against two memory limits: the *response budget* of all tenants together,
-//! through a `Share`, and the tenant's own memory quota, `held_bytes`.
+//! The results count against the response budget, through a `Share`.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +28,6 @@ use crate::kv::range::RangePager;
 use crate::kv::range_options::{build_range_response, candidates_request};
 use crate::kv::read_ahead::ReadAhead;
 use crate::kv::txn_plan::{Executed, Operation, Plan};
-use crate::limits::memory_quota::TxnReservation;
 use crate::limits::response_budget::Share;
 
 /// The complete outcome of a transaction.
@@ -55,18 +53,20 @@ impl CallContext {
         // Use the results in the reply if they fit into the response budget. Otherwise drop them,
         // and continue as if the reply had none.
         let prefetched_bytes = share.result_bytes();
-        if let Some(results) = seen.filter(|results| share.add_result(read_bytes(&results.steps)).is_ok()) {
+        let seen_bytes = seen.as_ref().map(|results| read_bytes(&results.steps));
+        if let Some(results) = seen.filter(|_| share.add_result(seen_bytes.unwrap_or(0)).is_ok()) {
             let after = results.revision;
             let before = Revision(after.0 - u64::from(revision.is_some()));
             let steps = results.steps.into_iter().map(Executed::Step).collect();
             return Ok(Some(TxnOutcome { succeeded, before, after, steps }));
         }
 
-        // The missing results are probably large, so reserve memory before reading their first
-        // page.
+        // Reserve memory before reading the first page. Results that the learner has omitted are
+        // probably large.
         share.rewind(prefetched_bytes);
-        if share.add_buffer(self.streamed_list_bytes()).is_err() {
-            // If the wait times out, replay anyway. The results may be so small that they are
+        let buffer_bytes = seen_bytes.unwrap_or(usize::MAX).min(self.streamed_list_bytes());
+        if share.add_buffer(buffer_bytes).is_err() {
+            // If the queue has stopped, replay anyway. The results may be so small that they are
             // exempt from the budget.
             let _ = share.wait_to_retry(prefetched_bytes).await;
         }
@@ -187,8 +187,6 @@ struct Replay<'a> {
     put: BTreeMap<&'a Bytes, (&'a Bytes, Option<LeaseId>)>,
     /// The ranges that have been deleted, sorted by their first keys.
     deleted: Vec<&'a KeyRange>,
-    /// Charges the read results to the tenant's memory quota.
-    reservation: TxnReservation,
     share: &'a mut Share,
 }
 
@@ -202,8 +200,7 @@ impl<'a> Replay<'a> {
     ) -> Self {
         let put = BTreeMap::new();
         let deleted = Vec::new();
-        let reservation = ctx.limiter.txn_reservation();
-        Replay { ctx, client, before, consistency, put, deleted, reservation, share }
+        Replay { ctx, client, before, consistency, put, deleted, share }
     }
 
     /// Replays `plan`. `succeeded` is the result of its outermost conditions, if that is known
@@ -280,7 +277,7 @@ impl<'a> Replay<'a> {
                 Some(response) => {
                     let bytes = response.kvs.iter().map(memory_bytes).sum();
                     self.share.add_result(bytes)?;
-                    self.reservation.grow(bytes).await?;
+                    self.share.check_quota()?;
                     response
                 }
                 None => self.read(&key_range(&range.key, &range.range_end), range).await?,
@@ -344,7 +341,7 @@ impl<'a> Replay<'a> {
         if !request.count_only && !request.keys_only {
             let bytes = kvs.iter().map(memory_bytes).sum();
             self.share.add_result(bytes)?;
-            self.reservation.grow(bytes).await?;
+            self.share.check_quota()?;
         }
 
         for part in undeleted_parts(keys, &self.deleted) {
@@ -352,7 +349,7 @@ impl<'a> Replay<'a> {
             let mut pager = RangePager::new(cursor);
             loop {
                 let page = pager.next_result(self.share).await?;
-                self.reservation.grow(page.kvs.iter().map(memory_bytes).sum()).await?;
+                self.share.check_quota()?;
                 kvs.extend(page.kvs.into_iter().filter(|kv| !self.put.contains_key(&kv.key)));
                 if page.header.is_some() {
                     if is_unchanged {

@@ -2,22 +2,19 @@
 //! responses. A tenant, or `Caller`, is a user or the address of an anonymous client. The quota
 //! upholds rules A8 (no user can take all memory) and I14 (memory stays within its limits).
 //!
-//! A request or a watch that would exceed the quota is rejected. A response can wait instead, if
-//! its data is *refetchable*, that is, can be read from the cluster again. Such responses may fill
-//! only half of the quota. A response that doesn't fit needs an *overdraft* permit, which allows it
-//! to exceed the limit. Each tenant has a few such permits. If none is free, the gateway drops the
-//! response's data, waits for a permit, and reads the data again.
+//! A request or a watch that would exceed the quota is rejected. That also bounds the number of
+//! requests that wait for the [response budget](super::response_budget), from which large responses
+//! get their memory.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicIsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::Response;
-use synod_protocol::command::Refusal;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 use tonic::body::Body;
 
 use super::CallerLimiter;
@@ -27,76 +24,45 @@ use crate::error::EtcdError;
 /// The fixed amount of memory that is charged for each request and each watch. This amount also
 /// covers small messages, so a message up to this size causes no further charge.
 pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
-/// How long a response waits for an overdraft permit. The wait needs a limit because the client may
-/// never read the responses that hold the permits.
-const OVERDRAFT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The unit in which a tenant's memory is added to the [`QuotaTotal`]. It is so large that small
+/// requests rarely touch the total, which all threads share.
+const STEP_BYTES: usize = 256 << 10;
+/// A tenant may use this much of its quota even if the [`QuotaTotal`] is at its limit. That is
+/// enough for a request with a large value.
+const ASSURED_BYTES: usize = 8 << 20;
+
+/// The memory that counts against the quotas of all tenants together. Each quota may be half of the
+/// process's memory, so the quotas alone wouldn't bound it.
+#[derive(Debug)]
+pub(super) struct QuotaTotal {
+    max_steps: usize,
+    /// It can be negative for a moment, because threads may report their changes out of order.
+    steps: AtomicIsize,
+}
+
+impl QuotaTotal {
+    pub(super) fn new(memory_bytes: u64, quota_bytes: usize) -> QuotaTotal {
+        let max_bytes = usize::try_from(memory_bytes / 2).unwrap_or(usize::MAX).max(quota_bytes);
+        QuotaTotal { max_steps: max_bytes / STEP_BYTES, steps: 0.into() }
+    }
+
+    /// Records a change of one tenant's memory. Returns false if it has grown beyond the limit.
+    #[inline]
+    fn record(&self, before: usize, after: usize) -> bool {
+        let change = (after / STEP_BYTES).cast_signed() - (before / STEP_BYTES).cast_signed();
+        change == 0
+            || self.steps.fetch_add(change, Relaxed) + change <= self.max_steps.cast_signed()
+            || after <= ASSURED_BYTES
+    }
+}
 
 /// Memory that counts against a tenant's quota until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     limiter: Arc<CallerLimiter>,
     bytes: usize,
-    overdraft: Option<OwnedSemaphorePermit>,
-    /// A large response's share of the response budget, which is a separate memory limit for all
-    /// tenants together.
+    /// A large response's share of the response budget.
     share: Option<Box<Share>>,
-}
-
-/// The memory for one transaction's read results.
-///
-/// The transaction may already be committed, so rejecting its results is a last resort:
-///
-/// - Results up to a quarter of the quota are charged to the quota, if they fit. The charge is
-///   twice their size, because the encoded response is a second copy.
-/// - Otherwise the transaction waits for an overdraft permit. Each tenant has one such permit for
-///   transactions.
-/// - Results above three quarters of the quota are rejected.
-///
-/// For example, with a quota of 64 MiB, results above 16 MiB need the permit, and results above 48
-/// MiB are rejected.
-pub(crate) struct TxnReservation {
-    reservation: Reservation,
-    /// The bytes of the results so far.
-    bytes: usize,
-}
-
-impl TxnReservation {
-    pub(crate) async fn grow(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let TxnReservation { reservation, bytes: total } = self;
-        *total += bytes;
-        let quota_bytes = reservation.limiter.shared.quota_bytes;
-        if *total > quota_bytes / 4 * 3 {
-            return Err(Refusal::MEMORY_QUOTA_EXCEEDED);
-        }
-        if reservation.overdraft.is_none()
-            && (*total > quota_bytes / 4 || reservation.grow(2 * bytes).is_err())
-        {
-            let permit = Arc::clone(&reservation.limiter.txn_overdraft).acquire_owned();
-            let permit = tokio::time::timeout(OVERDRAFT_TIMEOUT, permit).await;
-            reservation.overdraft = permit.map_err(|_| Refusal::MEMORY_QUOTA_EXCEEDED)?.ok();
-        }
-        Ok(())
-    }
-}
-
-/// The memory for a snapshot download. A download may stall for a long time, so all downloads of a
-/// tenant share one overdraft permit, and leave the other permits to the tenant's reads.
-pub(crate) struct DownloadReservation {
-    reservation: Reservation,
-    turn: Option<OwnedSemaphorePermit>,
-}
-
-impl DownloadReservation {
-    /// Reserves more memory. If that fails, waits for the overdraft permit that the downloads
-    /// share.
-    pub(crate) async fn grow(&mut self, bytes: usize) -> Result<(), EtcdError> {
-        if self.turn.is_some() || self.reservation.grow_refetchable(bytes) {
-            return Ok(());
-        }
-        let turn = Arc::clone(&self.reservation.limiter.download_overdraft).acquire_owned();
-        self.turn = tokio::time::timeout(OVERDRAFT_TIMEOUT, turn).await.map_err(|_| EtcdError::Busy)?.ok();
-        self.reservation.wait_for_overdraft().await
-    }
 }
 
 /// Bytes that keep a reservation alive for as long as any slice of them is in use.
@@ -118,26 +84,14 @@ pub(crate) fn keep_with(bytes: Bytes, reservation: impl Send + 'static) -> Bytes
 
 impl CallerLimiter {
     pub(crate) fn empty_reservation(self: &Arc<Self>) -> Reservation {
-        Reservation { limiter: Arc::clone(self), bytes: 0, overdraft: None, share: None }
+        Reservation { limiter: Arc::clone(self), bytes: 0, share: None }
     }
 
-    pub(crate) fn txn_reservation(self: &Arc<Self>) -> TxnReservation {
-        TxnReservation { reservation: self.empty_reservation(), bytes: 0 }
-    }
-
-    pub(crate) fn download_reservation(self: &Arc<Self>) -> DownloadReservation {
-        DownloadReservation { reservation: self.empty_reservation(), turn: None }
-    }
-
-    /// The permits with which watch events may exceed the quota.
-    pub(crate) fn watch_overdrafts(&self) -> &Arc<Semaphore> {
-        &self.watch_overdrafts
-    }
-
-    /// Waits until a lagging watcher may fetch its next events from the history. Returns the
-    /// tenant's permit and the process-wide permit.
-    pub(crate) async fn begin_history_fetch(&self) -> Option<[SemaphorePermit<'_>; 2]> {
-        Some([self.history_fetches.acquire().await.ok()?, self.shared.history_fetches.acquire().await.ok()?])
+    /// Waits until the tenant may begin a *scan*: a read whose replies can't be charged before they
+    /// arrive, and are dropped or charged as soon as they do. An example is a lagging watcher's
+    /// fetch from the history. A scan must never wait for a client or for the response budget.
+    pub(crate) async fn begin_scan(&self) -> Option<[SemaphorePermit<'_>; 2]> {
+        Some([self.scans.acquire().await.ok()?, self.shared.scans.acquire().await.ok()?])
     }
 
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, EtcdError> {
@@ -149,9 +103,31 @@ impl CallerLimiter {
 impl Reservation {
     fn grow_within(&mut self, bytes: usize, max_bytes: usize) -> bool {
         let more = |total: usize| total.checked_add(bytes).filter(|total| *total <= max_bytes);
-        let fits = self.limiter.reserved_bytes.fetch_update(Relaxed, Relaxed, more).is_ok();
-        self.bytes += if fits { bytes } else { 0 };
+        let Ok(before) = self.limiter.reserved_bytes.fetch_update(Relaxed, Relaxed, more) else {
+            return false;
+        };
+
+        self.bytes += bytes;
+        let fits = self.limiter.shared.quota_total.record(before, before + bytes);
+        if !fits {
+            self.shrink(bytes);
+        }
         fits
+    }
+
+    fn shrink(&mut self, bytes: usize) {
+        if bytes > 0 {
+            let before = self.limiter.reserved_bytes.fetch_sub(bytes, Relaxed);
+            self.limiter.shared.quota_total.record(before, before - bytes);
+            self.bytes -= bytes;
+        }
+    }
+
+    /// Reserves more memory even beyond the quota, for a small response that must not be refused.
+    pub(super) fn force(&mut self, bytes: usize) {
+        let before = self.limiter.reserved_bytes.fetch_add(bytes, Relaxed);
+        self.limiter.shared.quota_total.record(before, before + bytes);
+        self.bytes += bytes;
     }
 
     /// Reserves more memory, or fails at the quota.
@@ -164,10 +140,7 @@ impl Reservation {
         if bytes > self.bytes {
             return self.grow(bytes - self.bytes);
         }
-        if bytes < self.bytes {
-            self.limiter.reserved_bytes.fetch_sub(self.bytes - bytes, Relaxed);
-            self.bytes = bytes;
-        }
+        self.shrink(self.bytes - bytes);
         Ok(())
     }
 
@@ -177,14 +150,13 @@ impl Reservation {
         self.grow_within(bytes, self.limiter.shared.quota_bytes / 8 * 7)
     }
 
-    /// Reserves memory for data that can be read again, and returns whether the data fits. Data up
-    /// to `SMALL_MESSAGE_BYTES` always fits, and isn't charged.
-    pub(crate) fn grow_refetchable(&mut self, bytes: usize) -> bool {
-        bytes <= SMALL_MESSAGE_BYTES || self.grow_for_response(bytes)
+    /// Reserves memory for a page of metrics. A few pages may exceed the quota, so that monitoring
+    /// still works when another program on its host has used up the quota.
+    pub(crate) fn grow_for_metrics(&mut self, bytes: usize) -> bool {
+        self.grow_within(bytes, self.limiter.shared.quota_bytes.saturating_add(4 * bytes))
     }
 
-    /// Like [`Reservation::grow_refetchable`], but also charges small data. Use this if one request
-    /// can hold many small pieces of data at once.
+    /// Reserves memory for small responses that can be produced later instead.
     ///
     /// Responses may fill only half of the quota. Within that half, a reservation must also leave
     /// as much space free as it takes itself, so that other responses still fit. For example, with
@@ -193,37 +165,8 @@ impl Reservation {
         self.grow_within(bytes, (self.limiter.shared.quota_bytes / 2).saturating_sub(self.bytes + bytes))
     }
 
-    /// Reserves memory for a response, or else acquires an overdraft permit. If this returns false,
-    /// drop the response and [wait](Reservation::wait_for_overdraft) for a permit.
-    pub(crate) fn grow_or_overdraw(&mut self, bytes: usize) -> bool {
-        self.grow_refetchable(bytes) || {
-            self.overdraft = self
-                .overdraft
-                .take()
-                .or_else(|| Arc::clone(&self.limiter.overdrafts).try_acquire_owned().ok());
-            self.overdraft.is_some()
-        }
-    }
-
-    /// Releases the memory, but not the overdraft permit.
-    pub(crate) fn release_bytes(&mut self) {
-        self.limiter.reserved_bytes.fetch_sub(std::mem::take(&mut self.bytes), Relaxed);
-    }
-
-    /// Releases this reservation, and waits for an overdraft permit.
-    pub(crate) async fn wait_for_overdraft(&mut self) -> Result<(), EtcdError> {
-        *self = self.limiter.empty_reservation();
-        let overdraft =
-            tokio::time::timeout(OVERDRAFT_TIMEOUT, Arc::clone(&self.limiter.overdrafts).acquire_owned())
-                .await;
-        self.overdraft = overdraft.map_err(|_| EtcdError::Busy)?.ok();
-        Ok(())
-    }
-
-    /// Returns the unneeded part of `share` to the response budget, and keeps the rest until this
-    /// reservation is dropped.
-    pub(crate) fn with_share(mut self, mut share: Share) -> Reservation {
-        share.trim();
+    /// Keeps `share` until this reservation is dropped.
+    pub(super) fn with_share(mut self, share: Share) -> Reservation {
         self.share = Some(Box::new(share));
         self
     }
@@ -265,6 +208,6 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.release_bytes();
+        self.shrink(self.bytes);
     }
 }

@@ -1,74 +1,94 @@
-//! The response budget: one memory limit for the responses in flight of all tenants together (rule
-//! I14: memory stays within its limits). A tenant, or `Caller`, is a user or the address of an
-//! anonymous client.
+//! The response budget: one memory limit for the large responses of all tenants together (rule I14:
+//! memory stays within its limits). A tenant, or `Caller`, is a user or the address of an anonymous
+//! client.
 //!
 //! The part of the budget that one response holds is its *share*. A response's size becomes known
 //! only as its data arrives from the cluster. If the data doesn't fit into the budget, the request
 //! drops the data, waits for that much memory, and reads again. Dropping the data first keeps
-//! waiting requests from blocking each other.
-//!
-//! Each tenant must leave memory free in proportion to the memory that it holds, so that it can't
-//! starve the others (rule A8). These are the dynamic thresholds of Choudhury and Hahne (1998).
+//! waiting requests from blocking each other. The [`Ledger`] decides whose turn it is.
 
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::CallerLimiter;
+use super::ledger::{Claim, Holding, Ledger, max_share_bytes};
+use super::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
+use super::{CallerLimiter, Limiters};
 use crate::error::EtcdError;
+use crate::settings::RETRY_PAUSE;
 use crate::util::lock;
 
 /// A response up to this size is exempt from the budget, so it takes no lock and never waits. It
 /// only counts against its tenant's memory quota.
-const EXEMPT_BYTES: usize = 4 << 10;
-/// When a share grows, it takes up to this many extra bytes. Otherwise a range read would lock the
+pub(crate) const EXEMPT_BYTES: usize = 4 << 10;
+/// When a share grows again, it takes this many extra bytes. Otherwise a range read would lock the
 /// budget for each key.
 const SLACK_BYTES: usize = 16 << 10;
-/// How long a request waits for memory. The wait needs a limit because the memory may be held by
-/// responses whose clients read very slowly.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most that a share adds to its buffers when it has to wait a second time.
+const MAX_EXTRA_BUFFER_BYTES: usize = 1 << 20;
+/// The queue counts as stopped if no response has made progress for this long.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct ResponseBudget {
-    total_bytes: usize,
-    free_bytes: Mutex<usize>,
-    /// Signals that memory was freed. The first waiting request of each tenant holds a clone, so
-    /// the reference count shows whether any request is waiting.
-    freed: Arc<Notify>,
+    max_share_bytes: usize,
+    ledger: Mutex<Ledger>,
+    /// When a response that holds memory last made progress.
+    moved_at: Mutex<Instant>,
 }
 
 impl ResponseBudget {
     /// Creates the budget for a process whose memory limit is `memory_bytes`.
-    pub(super) fn new(memory_bytes: u64) -> ResponseBudget {
+    pub(super) fn new(memory_bytes: u64, quota_bytes: usize) -> ResponseBudget {
         let total_bytes = synod_daemon::response_budget_bytes(memory_bytes);
-        let total_bytes = usize::try_from(total_bytes).unwrap_or(usize::MAX);
-        ResponseBudget { total_bytes, free_bytes: total_bytes.into(), freed: Arc::default() }
+        let total_bytes = usize::try_from(total_bytes).unwrap_or(usize::MAX / 2);
+        ResponseBudget {
+            max_share_bytes: max_share_bytes(total_bytes),
+            ledger: Ledger::new(total_bytes, quota_bytes).into(),
+            moved_at: Instant::now().into(),
+        }
     }
 }
 
-/// Returns the size of the largest new share that a tenant may take, if its other shares add up to
-/// `caller_bytes`.
-///
-/// The new share must leave two amounts free. A quarter of the tenant's new total stays free for
-/// other tenants. An eighth of the new share stays free for this tenant's smaller responses. For
-/// example, if 110 MiB are free, a tenant that holds nothing can take 80 MiB. That leaves 20 + 10
-/// MiB.
-fn threshold(free_bytes: usize, caller_bytes: usize) -> usize {
-    free_bytes.saturating_sub(caller_bytes / 4) / 11 * 8
+impl Limiters {
+    /// Whether any large response is being built or sent, or is waiting for memory.
+    pub(crate) fn has_large_responses(&self) -> bool {
+        !lock(&self.responses.ledger).is_idle()
+    }
 }
 
-/// One tenant's use of the budget.
-#[derive(Debug, Default)]
-pub(super) struct CallerUsage {
-    /// The sum of the tenant's shares. It changes only while the budget's `free_bytes` is locked.
-    bytes: AtomicUsize,
-    /// The tenant's waiting requests queue on this lock, so that freed memory wakes only the first
-    /// of them.
-    queue: tokio::sync::Mutex<()>,
+impl CallerLimiter {
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        lock(&self.shared.responses.ledger)
+    }
+
+    /// Whether this tenant holds any part of the budget.
+    #[inline]
+    pub(crate) fn has_share(&self) -> bool {
+        self.shares.load(Relaxed) > 0
+    }
+
+    /// Whether any response is waiting for memory that this tenant holds.
+    pub(crate) fn is_contested(&self) -> bool {
+        self.has_share() && self.ledger().is_contested(self.account)
+    }
+
+    /// Records that one of this tenant's responses has made progress, so the queue is still moving.
+    pub(crate) fn note_progress(&self) {
+        if self.has_share() {
+            *lock(&self.shared.responses.moved_at) = Instant::now();
+        }
+    }
+
+    /// The data that the tenant's responses may hold. Data counts twice because of its encoded
+    /// copy. So this is half of the memory quota, or what requests and watches have left of it.
+    fn allowance(&self) -> usize {
+        let quota_bytes = self.shared.quota_bytes;
+        quota_bytes.saturating_sub(self.reserved_bytes.load(Relaxed)).min(quota_bytes / 2) / 2
+    }
 }
 
 /// The part of the budget that one response holds. Dropping the share returns it to the budget.
@@ -79,37 +99,37 @@ pub(crate) struct Share {
     result_bytes: usize,
     /// Bytes of data that is only buffered on its way to the client, such as the pages of a range.
     buffer_bytes: usize,
-    /// The bytes that this share has taken from the budget.
-    granted_bytes: usize,
+    holding: Holding,
+    /// The response's place among those of its tenant, once it has waited.
+    ticket: Option<u64>,
+}
+
+/// A share's place in the queue. It is given up when this value is dropped.
+struct Place<'a> {
+    share: &'a mut Share,
+    ticket: u64,
+    granted: oneshot::Receiver<Holding>,
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        self.share.limiter.ledger().leave(self.share.limiter.account, self.ticket);
+        // The memory may have been granted just now. The share must then return it.
+        if let Ok(holding) = self.granted.try_recv() {
+            self.share.hold(holding);
+        }
+    }
 }
 
 impl Share {
     #[inline]
     pub(crate) fn new(limiter: &Arc<CallerLimiter>) -> Share {
-        Share { limiter: Arc::clone(limiter), result_bytes: 0, buffer_bytes: 0, granted_bytes: 0 }
+        let holding = Holding::default();
+        Share { limiter: Arc::clone(limiter), result_bytes: 0, buffer_bytes: 0, holding, ticket: None }
     }
 
-    /// Waits for a share for the buffers of a stream. The share is `bytes` large, but at most half
-    /// of the largest possible share. Without that cap, a stream could be rejected as too large, or
-    /// have to wait until the whole budget is free.
-    pub(crate) async fn for_stream(limiter: &Arc<CallerLimiter>, bytes: usize) -> Result<Share, EtcdError> {
-        let mut share = Share::new(limiter);
-        let bytes = bytes.min(share.max_bytes() / 2);
-        if share.add_buffer(bytes).is_err() {
-            share.wait_for_grant(bytes, bytes).await?;
-        }
-        Ok(share)
-    }
-
-    /// Whether this tenant holds any part of the budget.
-    #[inline]
-    pub(crate) fn is_held_by(limiter: &CallerLimiter) -> bool {
-        limiter.responses.bytes.load(Relaxed) > 0
-    }
-
-    /// Whether this tenant holds part of the budget while any request is waiting for memory.
-    pub(crate) fn is_contested(limiter: &CallerLimiter) -> bool {
-        Share::is_held_by(limiter) && Arc::strong_count(&limiter.shared.responses.freed) > 1
+    pub(crate) fn limiter(&self) -> &Arc<CallerLimiter> {
+        &self.limiter
     }
 
     /// Adds `bytes` of results to the share. After [`EtcdError::OverBudget`], drop the results and
@@ -122,18 +142,61 @@ impl Share {
         self.cover()
     }
 
+    /// Fails if the results exceed three quarters of the tenant's memory quota. Use this for
+    /// results that are collected from several reads. A single value must always be readable.
+    pub(crate) fn check_quota(&self) -> Result<(), EtcdError> {
+        if self.result_bytes > self.limiter.shared.quota_bytes / 4 * 3 {
+            return Err(EtcdError::MemoryQuota);
+        }
+        Ok(())
+    }
+
     /// Like `add_result`, but for buffered data. This function never fails with `ResponseTooLarge`.
     pub(crate) fn add_buffer(&mut self, bytes: usize) -> Result<(), EtcdError> {
         self.buffer_bytes += bytes;
         self.cover()
     }
 
-    /// Adds a buffer that is only an optimization, provided that three quarters of the budget are
-    /// free. Returns whether the buffer may be used.
+    /// Records that the next attempt needs `bytes` more than the attempt that has just failed.
+    pub(crate) fn expect_buffer(&mut self, bytes: usize) {
+        self.buffer_bytes += bytes;
+    }
+
+    /// Adds a buffer even if the budget is exhausted. Use this only to replace memory that the
+    /// response holds already, if it can't start again.
+    pub(crate) fn force_buffer(&mut self, bytes: usize) {
+        if self.add_buffer(bytes).is_err() {
+            let holding = self.limiter.ledger().grow(self.claim(self.needed_bytes()), self.holding);
+            self.hold(holding);
+        }
+    }
+
+    /// Whether so much memory is free that the response may use some for an optimization.
+    pub(crate) fn has_plenty(&self) -> bool {
+        self.limiter.ledger().has_plenty(self.limiter.account, 2 * self.limiter.allowance())
+    }
+
+    /// Adds a buffer that is only an optimization. Returns whether the buffer may be used.
     pub(crate) fn add_optional_buffer(&mut self, bytes: usize) -> bool {
-        let budget = &self.limiter.shared.responses;
-        let has_plenty = *lock(&budget.free_bytes) >= budget.total_bytes / 4 * 3;
-        has_plenty && self.add_buffer(bytes).is_ok()
+        self.buffer_bytes += bytes;
+        let needed = self.needed_bytes();
+        let mut is_added = self.has_plenty();
+        if is_added && needed > self.holding.bytes {
+            // The buffer shortens the response's stay, so it need not wait behind other responses.
+            let claim = Claim { allowance: usize::MAX, ..self.claim(needed) };
+            let grown = self.limiter.ledger().try_grow(claim, self.holding, true);
+            is_added = grown.map(|holding| self.hold(holding)).is_some();
+        }
+
+        if !is_added {
+            self.remove_buffer(bytes);
+        }
+        is_added
+    }
+
+    /// Records that `bytes` of the buffers aren't needed after all.
+    pub(crate) fn remove_buffer(&mut self, bytes: usize) {
+        self.buffer_bytes -= bytes;
     }
 
     pub(crate) fn result_bytes(&self) -> usize {
@@ -141,7 +204,7 @@ impl Share {
     }
 
     /// Records that all buffers were dropped, and that only `result_bytes` of results remain. The
-    /// share keeps its granted memory for the next read.
+    /// share keeps its memory for the next read.
     pub(crate) fn rewind(&mut self, result_bytes: usize) {
         self.result_bytes = result_bytes;
         self.buffer_bytes = 0;
@@ -149,105 +212,173 @@ impl Share {
 
     /// Shrinks the share to the memory that it needs, and returns the excess to the budget.
     pub(crate) fn trim(&mut self) {
-        self.shrink_to(self.needed_bytes());
+        let needed = self.needed_bytes();
+        self.shrink_to(if needed > EXEMPT_BYTES { needed } else { 0 });
+    }
+
+    /// Returns all memory to the budget, but remembers how much the response needs.
+    pub(crate) fn release(&mut self) {
+        self.shrink_to(0);
+    }
+
+    /// Prepares to repeat a read that has failed with `error`. Returns the error if it isn't caused
+    /// by a shortage of memory.
+    pub(crate) async fn wait_after(&mut self, error: EtcdError) -> Result<(), EtcdError> {
+        let has_queue = || self.limiter.ledger().has_waiters();
+        match error {
+            EtcdError::OverBudget => self.wait_to_retry(0).await,
+            // In a burst of large reads, the learner runs out of memory for its replies before all
+            // reads have reached the queue here. The others belong in the queue too.
+            EtcdError::Busy if has_queue() => {
+                self.rewind(0);
+                self.release();
+                sleep(RETRY_PAUSE).await;
+                Ok(())
+            }
+            error => Err(error),
+        }
     }
 
     /// Prepares to repeat a read that didn't fit into the budget. [Rewinds](Share::rewind) the
-    /// share, and waits for the memory that the read needed. Takes up to twice that amount if it is
-    /// available, because the read may have stopped before it saw all the data.
+    /// share, and waits for the memory that the read needed. Fails only if the queue has stopped,
+    /// or if the results that the caller keeps meanwhile exceed the tenant's memory quota.
     pub(crate) async fn wait_to_retry(&mut self, result_bytes: usize) -> Result<(), EtcdError> {
-        let needed = self.needed_bytes();
+        // If the memory wasn't enough even after a wait, the read has stopped before it saw all
+        // the data. Ask for more than it has seen, so that it needs only a few attempts.
+        let mut bytes = self.needed_bytes();
+        if self.ticket.is_some() && bytes > EXEMPT_BYTES {
+            bytes += self.result_bytes + self.buffer_bytes.min(MAX_EXTRA_BUFFER_BYTES);
+        }
+
         self.rewind(result_bytes);
+        let _kept = self.limiter.reserve(result_bytes).map_err(|_| EtcdError::OverBudget)?;
+        self.release();
+        if bytes <= EXEMPT_BYTES {
+            return Ok(());
+        }
+        Box::pin(self.wait_for(bytes.min(self.max_bytes()))).await
+    }
+
+    /// Keeps the response's memory counted until the returned value is dropped.
+    pub(crate) fn into_reservation(mut self) -> Reservation {
         self.trim();
-        Box::pin(self.wait_for_grant(needed, needed.saturating_mul(2))).await
+        let mut reservation = self.limiter.empty_reservation();
+        if self.holding.bytes > 0 {
+            return reservation.with_share(self);
+        }
+        if self.needed_bytes() > SMALL_MESSAGE_BYTES {
+            reservation.force(self.needed_bytes());
+        }
+        reservation
+    }
+
+    /// Like [`Share::into_reservation`], for a response of which only an encoding of `bytes` is
+    /// left.
+    pub(crate) fn into_encoded(mut self, bytes: usize) -> Reservation {
+        self.result_bytes = 0;
+        self.buffer_bytes = bytes;
+        self.into_reservation()
+    }
+
+    async fn wait_for(&mut self, bytes: usize) -> Result<(), EtcdError> {
+        let limiter = Arc::clone(&self.limiter);
+        let ticket = *self.ticket.get_or_insert_with(|| limiter.ledger().next_ticket());
+        let granted = limiter.ledger().enqueue(ticket, self.claim(bytes));
+        let mut place = Place { share: self, ticket, granted };
+
+        let mut moved_at = Instant::now();
+        loop {
+            if let Ok(granted) = timeout_at(moved_at + STOP_TIMEOUT, &mut place.granted).await {
+                place.share.hold(granted.map_err(|_| EtcdError::OverBudget)?);
+                return Ok(());
+            }
+            moved_at = *lock(&limiter.shared.responses.moved_at);
+            if moved_at.elapsed() >= STOP_TIMEOUT {
+                return Err(EtcdError::OverBudget);
+            }
+        }
     }
 
     fn max_bytes(&self) -> usize {
-        threshold(self.limiter.shared.responses.total_bytes, 0)
+        self.limiter.shared.responses.max_share_bytes
     }
 
     fn needed_bytes(&self) -> usize {
         (self.result_bytes + self.buffer_bytes).min(self.max_bytes())
     }
 
+    fn claim(&self, bytes: usize) -> Claim {
+        Claim { account: self.limiter.account, bytes, allowance: self.limiter.allowance() }
+    }
+
     /// Takes enough memory from the budget for the bytes added so far, or fails without waiting.
     #[inline]
     fn cover(&mut self) -> Result<(), EtcdError> {
-        let needed = self.needed_bytes();
-        if needed <= self.granted_bytes.max(EXEMPT_BYTES) || self.try_grant(needed, needed + SLACK_BYTES) {
-            Ok(())
-        } else {
-            Err(EtcdError::OverBudget)
+        if self.needed_bytes() <= self.holding.bytes.max(EXEMPT_BYTES) { Ok(()) } else { self.grow() }
+    }
+
+    fn grow(&mut self) -> Result<(), EtcdError> {
+        let is_holding = self.holding.bytes > 0;
+        let slack = if is_holding { SLACK_BYTES } else { 0 };
+        let claim = self.claim((self.needed_bytes() + slack).min(self.max_bytes()));
+        let has_turn = is_holding && self.ticket.is_some() && self.holding.spare_bytes == 0;
+
+        let grown = self.limiter.ledger().try_grow(claim, self.holding, has_turn);
+        self.hold(grown.ok_or(EtcdError::OverBudget)?);
+        Ok(())
+    }
+
+    /// Records the memory that the ledger has granted.
+    fn hold(&mut self, holding: Holding) {
+        if self.holding.bytes == 0 {
+            self.limiter.shares.fetch_add(1, Relaxed);
         }
+        self.holding = holding;
     }
 
-    async fn wait_for_grant(&mut self, least: usize, most: usize) -> Result<(), EtcdError> {
-        let limiter = Arc::clone(&self.limiter);
-        let granted = async {
-            let _turn = limiter.responses.queue.lock().await;
-            let freed = Arc::clone(&limiter.shared.responses.freed);
-            loop {
-                let notified = freed.notified();
-                if self.try_grant(least, most) {
-                    break;
-                }
-                notified.await;
-            }
-        };
-        timeout(WAIT_TIMEOUT, granted).await.map_err(|_| EtcdError::OverBudget)
-    }
-
-    /// Tries to raise the granted memory to `most` bytes, or as close to that as `threshold`
-    /// allows. If not even `least` bytes are allowed, changes nothing and returns false.
-    fn try_grant(&mut self, least: usize, most: usize) -> bool {
-        let mut free_bytes = lock(&self.limiter.shared.responses.free_bytes);
-        let caller_bytes = &self.limiter.responses.bytes;
-        let allowed =
-            threshold(*free_bytes + self.granted_bytes, caller_bytes.load(Relaxed) - self.granted_bytes);
-        if allowed < least {
-            return false;
-        }
-
-        let more = allowed.min(most).saturating_sub(self.granted_bytes);
-        *free_bytes -= more;
-        caller_bytes.fetch_add(more, Relaxed);
-        self.granted_bytes += more;
-        true
-    }
-
+    #[inline]
     fn shrink_to(&mut self, bytes: usize) {
-        let excess @ 1.. = self.granted_bytes.saturating_sub(bytes) else { return };
-        let budget = &self.limiter.shared.responses;
-        {
-            let mut free_bytes = lock(&budget.free_bytes);
-            *free_bytes += excess;
-            self.limiter.responses.bytes.fetch_sub(excess, Relaxed);
-            self.granted_bytes = bytes;
+        if bytes >= self.holding.bytes {
+            return;
         }
-        budget.freed.notify_waiters();
+
+        self.limiter.note_progress();
+        self.holding = self.limiter.ledger().shrink(self.limiter.account, self.holding, bytes);
+        if bytes == 0 {
+            self.limiter.shares.fetch_sub(1, Relaxed);
+        }
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.shrink_to(0);
+        self.release();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::{Cell, RefCell};
+    use std::collections::BTreeMap;
+    use std::pin::pin;
+
+    use futures::FutureExt;
+    use futures::future::join_all;
+    use synod_protocol::random::Random;
+    use synod_protocol::tuning::Tuning;
+
     use super::*;
-    use crate::limits::{Caller, Limiters};
+    use crate::limits::Caller;
 
     const MIB: usize = 1 << 20;
 
-    /// Callers that share a budget of 40 MiB.
-    fn callers<const N: usize>() -> [Arc<CallerLimiter>; N] {
-        let shared = Limiters::new(&Default::default(), 304 << 20);
+    /// Tenants that share a budget of 40 MiB.
+    fn callers<const N: usize>(held_bytes: u64) -> [Arc<CallerLimiter>; N] {
+        let shared = Limiters::new(&Tuning { held_bytes, ..Tuning::default() }, 304 << 20);
         std::array::from_fn(|number| shared.of(Caller::User(number.to_string())))
     }
 
-    /// As many shares of this size as the caller gets.
+    /// As many shares of this size as the tenant gets without waiting.
     fn fill(caller: &Arc<CallerLimiter>, bytes: usize) -> Vec<Share> {
         let take = |_| {
             let mut share = Share::new(caller);
@@ -256,15 +387,35 @@ mod tests {
         (0..100).map_while(take).collect()
     }
 
+    async fn take(caller: &Arc<CallerLimiter>, bytes: usize) -> Result<Share, EtcdError> {
+        let mut share = Share::new(caller);
+        while let Err(error) = share.add_result(bytes) {
+            share.wait_after(error).await?;
+        }
+        Ok(share)
+    }
+
     #[test]
     fn i14_all_callers_share_one_budget_and_none_takes_all_of_it() {
-        let callers = callers::<4>();
+        let callers = callers::<4>(256 << 20);
         let held = callers.each_ref().map(|caller| fill(caller, MIB));
-        assert_eq!(held.each_ref().map(Vec::len), [31, 6, 1, 1]);
+        assert_eq!(held.each_ref().map(Vec::len), [31, 7, 1, 0]);
         assert_eq!(fill(&callers[0], EXEMPT_BYTES).len(), 100, "a small response waits");
 
         drop(held);
         assert_eq!(fill(&callers[3], MIB).len(), 31);
+    }
+
+    #[tokio::test]
+    async fn a8_a_tenant_at_its_own_quota_holds_up_no_other() {
+        let [greedy, other] = callers(32 << 20);
+        let held = fill(&greedy, MIB);
+        assert_eq!(held.len(), 8);
+
+        let mut waiting = pin!(take(&greedy, MIB));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        let large = take(&other, 20 * MIB).now_or_never().expect("A8: another tenant waits");
+        assert!(large.is_ok() && greedy.is_contested() && !other.is_contested());
     }
 
     #[tokio::test(start_paused = true)]
@@ -275,10 +426,84 @@ mod tests {
                 if share.add_result(MIB).is_err() {
                     share.wait_to_retry(0).await.unwrap();
                 }
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                sleep(Duration::from_millis(1)).await;
             }
             assert!(matches!(share.add_result(MIB), Err(EtcdError::ResponseTooLarge { .. })));
         };
-        futures::future::join_all(callers::<3>().iter().cycle().take(9).map(read)).await;
+        join_all(callers::<3>(256 << 20).iter().cycle().take(9).map(read)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_waits_while_the_queue_moves_and_fails_once_it_has_stopped() {
+        let [slow, other] = callers(256 << 20);
+        let _held = fill(&slow, MIB);
+        let mut waiting = pin!(take(&other, 20 * MIB));
+        for _ in 0..10 {
+            assert!(tokio::time::timeout(STOP_TIMEOUT / 2, &mut waiting).await.is_err(), "it was refused");
+            slow.note_progress();
+        }
+        assert!(matches!(waiting.await, Err(EtcdError::OverBudget)));
+        assert!(!slow.is_contested());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a8_the_largest_response_gets_its_turn_and_a_modest_one_overtakes_it() {
+        let callers = callers::<22>(256 << 20);
+        let [large, modest, listers @ ..] = &callers;
+        let list_forever = async |(number, caller): (u32, &Arc<CallerLimiter>)| {
+            sleep(Duration::from_millis(100) * number).await;
+            while let Ok(_share) = take(caller, 3 * MIB).await {
+                sleep(Duration::from_secs(2)).await;
+            }
+        };
+        let ask = async {
+            sleep(Duration::from_secs(5)).await;
+            let mut waiting = pin!(take(large, 29 * MIB));
+            assert!(waiting.as_mut().now_or_never().is_none());
+            assert!(take(modest, 50_000).now_or_never().is_some(), "A8: a modest response waits");
+            tokio::time::timeout(Duration::from_secs(10), waiting).await.expect("A8: it starves").unwrap();
+        };
+        tokio::select! {
+            _ = join_all((0..).zip(listers).map(list_forever)) => panic!("a list was refused"),
+            () = ask => {}
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn i14_random_responses_stay_within_the_budget_and_in_their_tenants_order() {
+        for seed in 0..20 {
+            let mut random = Random::new(seed);
+            let callers = callers::<5>([16 << 20, 256 << 20][seed as usize % 2]);
+            let used = Cell::new(0);
+            let served = RefCell::new(BTreeMap::<(usize, u64), Instant>::new());
+
+            let responses = (1..=300_u64).map(|number| {
+                let tenant = random.below(5) as usize;
+                let bytes = 100_000 + ((28 * MIB) >> random.below(9));
+                let stay = Duration::from_millis(random.below(3_000));
+                let patience = Duration::from_secs(if random.below(5) == 0 { 10 } else { 10_000 });
+                let (caller, used, served) = (&callers[tenant], &used, &served);
+                async move {
+                    sleep(Duration::from_millis(10 * number)).await;
+                    let Ok(share) = tokio::time::timeout(patience, take(caller, bytes)).await else { return };
+                    let _share = share.unwrap();
+                    used.set(used.get() + bytes);
+                    assert!(used.get() <= 40 * MIB, "I14: seed {seed}");
+                    served.borrow_mut().insert((tenant, number), Instant::now());
+                    sleep(stay).await;
+                    used.set(used.get() - bytes);
+                }
+            });
+            join_all(responses).await;
+
+            let served = served.take();
+            for ((earlier, earlier_at), (later, later_at)) in served.iter().zip(served.iter().skip(1)) {
+                assert!(
+                    earlier.0 != later.0 || earlier_at <= later_at,
+                    "seed {seed}: {later:?} has overtaken"
+                );
+            }
+            assert!(!callers[0].shared.has_large_responses() && !callers[0].has_share(), "I14: seed {seed}");
+        }
     }
 }

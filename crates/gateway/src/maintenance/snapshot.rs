@@ -45,7 +45,6 @@ use crate::api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use crate::context::CallContext;
 use crate::convert::{etcd_revision, key_value};
 use crate::error::EtcdError;
-use crate::limits::memory_quota::DownloadReservation;
 use crate::limits::response_budget::Share;
 use crate::list_keeper::ListKeeper;
 use crate::maintenance::bbolt::{PageWriter, TreeWriter};
@@ -211,9 +210,7 @@ struct Download {
     checksum: Option<Checksum>,
     /// The number of bytes of the file that haven't been sent yet, excluding the checksum.
     remaining_bytes: u64,
-    /// Together with `_share`, this keeps the download's buffers counted against the tenant's
-    /// memory quota and the gateway's response budget.
-    _reservation: DownloadReservation,
+    /// Counts the download's buffers against the response budget.
     _share: Share,
 }
 
@@ -221,27 +218,33 @@ impl Download {
     /// Waits for memory, and runs the first pass, which computes the file's layout at the current
     /// revision.
     async fn begin(ctx: Arc<CallContext>, consistency: Consistency) -> Result<Download, EtcdError> {
-        let mut reservation = ctx.limiter.download_reservation();
         // A streamed list buffers two of the learner's replies, and the read-ahead adds a third.
         // There are also two batches: one is produced while the other is hashed.
         let buffer_bytes = ctx.streamed_list_bytes() / 2 * 3 + 2 * BATCH_BYTES.get();
-        reservation.grow(buffer_bytes).await?;
         // The response budget sets aside two bytes for each byte that is charged: one for the data,
         // and one for its encoded copy. `buffer_bytes` already includes the encoded copies, so
         // charge only half.
-        let mut share = Share::for_stream(&ctx.limiter, buffer_bytes / 2).await?;
-
-        let Moment { state, first, list, keeper } = Moment::read(&ctx, consistency).await?;
+        let mut share = Share::new(&ctx.limiter);
+        let (contents, first, list, keeper) = loop {
+            if share.add_buffer(buffer_bytes / 2).is_ok() {
+                let Moment { state, first, list, keeper } = Moment::read(&ctx, consistency).await?;
+                let contents = Contents::of(&ctx, state, consistency);
+                if share.add_buffer(contents.memory_bytes() / 2).is_ok() {
+                    break (contents, first, list, keeper);
+                }
+            }
+            share.wait_to_retry(0).await?;
+        };
+        share.trim();
         let second_list = list.fork();
-        let contents = Contents::of(&ctx, state, consistency);
-        share.add_buffer(contents.memory_bytes() / 2)?;
-        reservation.grow(contents.memory_bytes()).await?;
 
         // The first pass gets no keeper. The keeper stays at the beginning of the list, so that the
         // second pass can still start there.
         let sizes = read_list(list.needing_only_sizes(), None);
         let mut layout = Pass::new(contents.into(), first.clone(), sizes, PageWriter::dry());
-        while layout.next().await?.is_some() {}
+        while layout.next().await?.is_some() {
+            ctx.limiter.note_progress();
+        }
 
         let records = read_list(second_list, Some(keeper));
         Ok(Download {
@@ -251,7 +254,6 @@ impl Download {
             head: layout.head,
             checksum: Some(Checksum::new()),
             remaining_bytes: layout.pages.file_bytes(),
-            _reservation: reservation,
             _share: share,
         })
     }

@@ -13,7 +13,7 @@ use tonic::body::Body;
 use crate::limits::{Caller, Limiters};
 use crate::server::http2;
 use crate::server::rules::PortRules;
-use crate::server::write_buffer::write_batched;
+use crate::server::write_buffer::{Unsent, write_batched};
 
 /// Serves one HTTP/2 connection, and passes each request directly to `handle`.
 pub async fn serve_bare<F: Future<Output = Response<Body>> + Send + 'static>(
@@ -28,7 +28,8 @@ pub async fn serve_bare<F: Future<Output = Response<Body>> + Send + 'static>(
 
     let (reader, writer) = socket.into_split();
     let was_heard = AtomicBool::new(false);
-    let served = write_batched(writer, |buffer| {
+    let unsent = Unsent::default();
+    let served = write_batched(writer, &unsent, |buffer| {
         let stream = tokio::io::join(reader, buffer);
         http2::serve(
             stream,

@@ -23,7 +23,6 @@ use crate::authentication::identity::claimed_user;
 use crate::context::CallContext;
 use crate::error::EtcdError;
 use crate::grpc::Paced;
-use crate::limits::response_budget::Share;
 use crate::metrics::{Exporter, RpcRecorder};
 use crate::origin::{Origin, Peer};
 use crate::server::authority::AuthorityFilter;
@@ -38,8 +37,8 @@ use crate::server::origin;
 use crate::server::port::Socket;
 use crate::server::router::{self, RefusedToken};
 use crate::server::rules::{PortPlan, SubjectCounts};
-use crate::server::stalled_reader;
-use crate::server::write_buffer::{WriteBuffer, write_batched};
+use crate::server::stalled_reader::{self, Delivery};
+use crate::server::write_buffer::{Unsent, WriteBuffer, write_batched};
 use crate::slow_requests::CallTimer;
 
 /// How long the TLS handshake may take.
@@ -47,6 +46,8 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may take after the TLS handshake to send its first request, or to complete the
 /// HTTP/2 handshake.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a gateway that is shutting down waits for an HTTP/2 client to close its connection.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// etcd's error message for a JSON request whose client certificate has a common name.
 const IGNORED_SUBJECT: &str =
@@ -84,6 +85,7 @@ pub(crate) async fn serve(
     port: Arc<PortPlan>,
     socket: Socket,
     stopping: watch::Receiver<()>,
+    unsent: Unsent,
 ) -> Result<(), ConnectionError> {
     let socket = match socket {
         Socket::Tcp(tcp) => {
@@ -130,7 +132,9 @@ pub(crate) async fn serve(
 
     // Pass on a clone of `stopping`, and keep the original until the pending responses are written.
     // A worker that is shutting down waits for all receivers of `stopping` to be dropped.
-    let served = write_batched(writer, |buffer| connection.serve_http(reader, buffer, stopping.clone()));
+    let served = write_batched(writer, &unsent, |buffer| {
+        connection.serve_http(reader, buffer, stopping.clone(), &unsent)
+    });
     let silence = async {
         tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
         if connection.is_active.load(Ordering::Relaxed) {
@@ -151,6 +155,7 @@ impl Connection {
         mut reader: AuthorityFilter<impl AsyncRead + Unpin + Send + 'static>,
         writer: WriteBuffer,
         mut stopping: watch::Receiver<()>,
+        unsent: &Unsent,
     ) -> Result<(), ConnectionError> {
         let is_http2 = tokio::select! {
             biased;
@@ -159,19 +164,23 @@ impl Connection {
         };
 
         let was_heard = reader.was_heard();
-        let stream = tokio::io::join(reader, writer);
+        let stream = tokio::io::join(&mut reader, writer);
         if is_http2 {
             let held_bytes = self.anonymous.membership.cluster().tuning.held_bytes;
             let handle = |request, inbox| Arc::clone(self).handle(request, Some(inbox));
-            return Ok(http2::serve(
-                stream,
-                &self.anonymous.limiter,
-                held_bytes,
-                (&self.port.rules, &was_heard),
-                stopping,
-                handle,
-            )
-            .await?);
+            let rules = (&self.port.rules, &*was_heard);
+            http2::serve(stream, &self.anonymous.limiter, held_bytes, rules, stopping.clone(), handle)
+                .await?;
+
+            // An HTTP/2 client keeps sending window updates while it reads. If one reached a closed
+            // socket, the kernel would reset the connection, and discard the end of the response.
+            if stopping.has_changed().unwrap_or(true) {
+                let _unsent = unsent.mark();
+                let mut sink = tokio::io::sink();
+                // The connection ends in any case, so the result doesn't matter.
+                let _ = tokio::time::timeout(LINGER, Box::pin(tokio::io::copy(&mut reader, &mut sink))).await;
+            }
+            return Ok(());
         }
 
         let handle = |request| Arc::clone(self).handle(request, None);
@@ -362,7 +371,7 @@ impl Connection {
         // Track how fast the client reads, so that a client that stops reading can be disconnected.
         // This applies to watch streams, which have an `origin.progress()`. It also applies to
         // other responses while their tenant holds part of the response budget, the memory that all
-        // tenants share for large responses.
+        // tenants share for large responses. Observe takes its part only when it has a message.
         match origin.progress() {
             Some(progress) if version != Version::HTTP_2 => {
                 response.extensions_mut().insert(progress.clone());
@@ -371,8 +380,15 @@ impl Connection {
             Some(progress) if response.extensions().get::<Paced>().is_some() => {
                 response.map(|body| progress.clone().track(body))
             }
-            None if Share::is_held_by(&limiter) => {
-                response.map(|body| stalled_reader::supervise(body, !is_json_stream, limiter, origin))
+            None if origin.method() == "Observe"
+                || (limiter.has_share() && origin.method() != "LeaseKeepAlive") =>
+            {
+                let delivery = match response.extensions().get::<Paced>() {
+                    Some(Paced) if is_json_stream => Delivery::PacedUnsliced,
+                    Some(Paced) => Delivery::Paced,
+                    None => Delivery::Whole,
+                };
+                response.map(|body| stalled_reader::supervise(body, delivery, limiter, origin))
             }
             Some(_) | None => response,
         }

@@ -47,7 +47,7 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
         "/metrics" => {
             let page = exporter.render().await;
             let mut reservation = ctx.limiter.empty_reservation();
-            if reservation.grow(page.len()).is_err() && !reservation.grow_or_overdraw(page.len()) {
+            if !reservation.grow_for_metrics(page.len()) {
                 return Some(text_response(
                     StatusCode::TOO_MANY_REQUESTS,
                     "text/plain",

@@ -206,10 +206,12 @@ async fn transcode_range(
     let _call = ctx.limiter.reserve(SMALL_MESSAGE_BYTES)?;
     let request = RequestReader::new(&ctx.limiter, None, request.into(), MAX_BYTES).unary().await?;
     let mut share = Share::new(&ctx.limiter);
-    let (first, rest, reservation) = ctx.begin_range(request, &mut share).await?;
-    let reservation = reservation.with_share(share);
+    let (first, rest) = ctx.begin_range(request, &mut share).await?;
     let Some(rest) = rest else {
-        return Ok(reservation.attach_to_response(unary_response(descriptor, first.encode_to_vec().into())?));
+        let message = Bytes::from(first.encode_to_vec());
+        return Ok(share
+            .into_encoded(message.len())
+            .attach_to_response(unary_response(descriptor, message)?));
     };
 
     let key =
@@ -234,7 +236,7 @@ async fn transcode_range(
         }
         Ok::<_, Status>(Frame::data(Bytes::from(text)))
     });
-    Ok(reservation.attach_to_response(paced_response(Body::new(StreamBody::new(chunks)))))
+    Ok(share.into_reservation().attach_to_response(paced_response(Body::new(StreamBody::new(chunks)))))
 }
 
 /// Transcodes one message of a stream into the line `{"result":...}`.

@@ -20,14 +20,12 @@ use tonic::body::Body;
 
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::keep_with;
-use crate::limits::response_budget::Share;
+use crate::limits::response_budget::EXEMPT_BYTES;
 use crate::origin::Origin;
 use crate::read_progress::{MAX_STALL, ReadProgress, take_slice};
 
 /// Time between two checks of an unfinished response.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Frames below this size aren't monitored.
-const MIN_FRAME_BYTES: usize = 4 << 10;
 
 /// Limits the unsent bytes that the kernel queues for a client, with the socket option
 /// `TCP_NOTSENT_LOWAT`. With megabytes in that queue, the gateway would see no progress for a long
@@ -40,16 +38,26 @@ pub(super) fn limit_unsent_bytes(socket: &std::net::TcpStream) {
     let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
 }
 
+/// How a response is passed to its connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Delivery {
+    /// All frames at once. A small frame is then a small response, which holds no share.
+    Whole,
+    /// Each frame after the previous one is written, so even a small frame can hold up the rest.
+    Paced,
+    /// Like `Paced`, but a frame must not be split into slices.
+    PacedUnsliced,
+}
+
 /// Wraps a response body, so that the client is disconnected if it stops reading while other
 /// requests need the memory.
-pub(super) fn supervise(body: Body, may_slice: bool, limiter: Arc<CallerLimiter>, origin: Origin) -> Body {
-    Body::new(Supervised { body, may_slice, rest: Bytes::new(), unwritten: Weak::new(), limiter, origin })
+pub(super) fn supervise(body: Body, delivery: Delivery, limiter: Arc<CallerLimiter>, origin: Origin) -> Body {
+    Body::new(Supervised { body, delivery, rest: Bytes::new(), unwritten: Weak::new(), limiter, origin })
 }
 
 struct Supervised {
     body: Body,
-    /// Whether a frame may be passed to the connection in several slices.
-    may_slice: bool,
+    delivery: Delivery,
     /// The part of the current frame that hasn't been passed to the connection yet.
     rest: Bytes,
     /// The client's progress. Only the unwritten slices hold strong references to it, so it exists
@@ -62,11 +70,15 @@ struct Supervised {
 
 /// A guard that is attached to one slice. It is dropped when the slice has been written, and then
 /// records progress.
-struct SliceGuard(Arc<ReadProgress>);
+struct SliceGuard {
+    progress: Arc<ReadProgress>,
+    limiter: Arc<CallerLimiter>,
+}
 
 impl Drop for SliceGuard {
     fn drop(&mut self) {
-        self.0.note();
+        self.progress.note();
+        self.limiter.note_progress();
     }
 }
 
@@ -75,19 +87,19 @@ impl Supervised {
     /// task that checks for a stall.
     fn slice_guard(&mut self) -> SliceGuard {
         if let Some(progress) = self.unwritten.upgrade() {
-            return SliceGuard(progress);
+            return SliceGuard { progress, limiter: Arc::clone(&self.limiter) };
         }
 
         let progress = Arc::new(ReadProgress::new());
         self.unwritten = Arc::downgrade(&progress);
         host::spawn(evict_if_stalled(self.unwritten.clone(), Arc::clone(&self.limiter), self.origin.clone()));
-        SliceGuard(progress)
+        SliceGuard { progress, limiter: Arc::clone(&self.limiter) }
     }
 }
 
 async fn evict_if_stalled(unwritten: Weak<ReadProgress>, limiter: Arc<CallerLimiter>, origin: Origin) {
     while let Some(idle_time) = unwritten.upgrade().map(|progress| progress.idle_time()) {
-        if idle_time >= MAX_STALL && Share::is_contested(&limiter) {
+        if idle_time >= MAX_STALL && limiter.is_contested() {
             return origin
                 .evict("it has stopped reading a response, and other requests wait for that memory");
         }
@@ -104,15 +116,17 @@ impl hyper::body::Body for Supervised {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if self.rest.is_empty() {
+            let min_bytes = if self.delivery == Delivery::Whole { EXEMPT_BYTES } else { 1 };
             let is_large =
-                |frame: &Frame<Bytes>| frame.data_ref().is_some_and(|data| data.len() >= MIN_FRAME_BYTES);
+                |frame: &Frame<Bytes>| frame.data_ref().is_some_and(|data| data.len() >= min_bytes);
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) if is_large(&frame) => self.rest = frame.into_data().unwrap_or_default(),
                 other => return Poll::Ready(other),
             }
         }
 
-        let slice = if self.may_slice { take_slice(&mut self.rest) } else { std::mem::take(&mut self.rest) };
+        let may_slice = self.delivery != Delivery::PacedUnsliced;
+        let slice = if may_slice { take_slice(&mut self.rest) } else { std::mem::take(&mut self.rest) };
         Poll::Ready(Some(Ok(Frame::data(keep_with(slice, self.slice_guard())))))
     }
 

@@ -4,7 +4,7 @@
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 
 use synod_protocol::metamorphic::Cap;
@@ -27,23 +27,43 @@ struct Batch {
     written: usize,
 }
 
+/// Tracks whether any connection of a worker has bytes that haven't reached its client. A worker
+/// that is shutting down waits for them.
+#[derive(Clone, Default)]
+pub(super) struct Unsent(Arc<()>);
+
+impl Unsent {
+    /// Marks a connection as having unsent bytes, until the returned value is dropped.
+    pub(super) fn mark(&self) -> Weak<()> {
+        Arc::downgrade(&self.0)
+    }
+
+    pub(super) fn is_marked(&self) -> bool {
+        Arc::weak_count(&self.0) > 0
+    }
+}
+
 /// Runs `serve` with a new buffer. Whenever `serve` yields, sends the buffered bytes to `socket`.
 /// The last bytes are sent even if `serve` fails, because they may explain the error to the client.
 pub(super) async fn write_batched<F: Future>(
     mut socket: impl AsyncWrite + Unpin,
+    unsent: &Unsent,
     serve: impl FnOnce(WriteBuffer) -> F,
 ) -> io::Result<F::Output> {
     let buffer = WriteBuffer::default();
     let mut served = pin!(serve(buffer.clone()));
+    let mut mark = None;
     let output = poll_fn(|context| {
         let output = served.as_mut().poll(context);
-        // `Pending` can be ignored: a full socket wakes this task when it can take more bytes.
-        let _ = buffer.poll_send(&mut socket, context)?;
+        // A full socket wakes this task when it can take more bytes.
+        let is_full = buffer.poll_send(&mut socket, context)?.is_pending();
+        mark = is_full.then(|| unsent.mark());
         output.map(io::Result::Ok)
     });
     let output = output.await?;
 
     poll_fn(|context| buffer.poll_send(&mut socket, context)).await?;
+    drop(mark);
     socket.shutdown().await?;
     Ok(output)
 }
@@ -112,7 +132,10 @@ async fn all_bytes_pass_a_narrow_socket_before_it_is_closed() {
     let sent = Vec::from_iter((0..500_000_u32).map(|at| (at % 251) as u8));
     let (socket, mut client) = tokio::io::duplex(7_000);
     let copy = sent.clone();
-    tokio::spawn(write_batched(socket, |mut buffer| async move { buffer.write_all(&copy).await }));
+    tokio::spawn(async move {
+        let serve = |mut buffer: WriteBuffer| async move { buffer.write_all(&copy).await };
+        write_batched(socket, &Unsent::default(), serve).await
+    });
     let mut received = Vec::new();
     tokio::io::copy(&mut client, &mut received).await.unwrap();
     assert!(received == sent);

@@ -11,6 +11,8 @@ use crate::api::etcdserverpb::event::EventType;
 use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::{self as api, KeyValue, WatchCreateRequest, WatchResponse};
 use crate::convert::{etcd_revision, key_value};
+use crate::grpc::WithTail;
+use crate::metrics::activity::SENT_EVENTS;
 use crate::shared_watch::Changes;
 
 /// The maximum number of revisions in one response. etcd has the same limit for watchers that are
@@ -20,7 +22,7 @@ const MAX_REVISIONS: usize = 1_000;
 /// etcd's request size limit plus etcd's allowance for gRPC overhead.
 const FRAGMENT_BYTES: Cap<usize> = Cap::size(2 << 20, 1..=200);
 /// The size limit of a response for all other clients. By default, gRPC clients accept 4 MiB.
-const RESPONSE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=400);
+pub(super) const RESPONSE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=400);
 /// If a batch of events needs at most this much memory, it is encoded once for all watchers that
 /// receive it. Such a batch is small enough for one response.
 const MAX_SHARED_BYTES: usize = 32 << 10;
@@ -44,14 +46,68 @@ pub(super) fn cut_responses(
             push_fragments(std::mem::take(&mut wanted), request.fragment, empty, &mut responses);
             revisions = 1;
         }
-        let filter = if event.after.is_some() { FilterType::Noput } else { FilterType::Nodelete };
-        if !request.filters.contains(&filter.into()) {
+        if is_wanted(&event, request) {
             wanted.push(etcd_event(event, request.prev_kv));
         }
     }
 
     push_fragments(wanted, request.fragment, empty, &mut responses);
     responses
+}
+
+/// Whether the request's filters let the event pass.
+fn is_wanted(event: &WatchEvent, request: &WatchCreateRequest) -> bool {
+    let filter = if event.after.is_some() { FilterType::Noput } else { FilterType::Nodelete };
+    !request.filters.contains(&filter.into())
+}
+
+/// The encoded events of one fragment must be smaller than this.
+fn max_event_bytes(wants_fragments: bool, empty: &WatchResponse) -> usize {
+    let max_bytes = if wants_fragments { FRAGMENT_BYTES.get() } else { RESPONSE_BYTES.get() };
+    max_bytes.saturating_sub(WatchResponse { fragment: true, ..empty.clone() }.encoded_len())
+}
+
+/// Splits one revision into fragments while its events arrive, at the same points as
+/// [`cut_responses`] would.
+pub(super) struct Fragmenter {
+    empty: WatchResponse,
+    max_bytes: usize,
+    /// The encoded events of the fragment that is being filled.
+    tail: Vec<u8>,
+}
+
+impl Fragmenter {
+    pub(super) fn new(request: &WatchCreateRequest, empty: WatchResponse) -> Fragmenter {
+        Fragmenter { max_bytes: max_event_bytes(request.fragment, &empty), empty, tail: Vec::new() }
+    }
+
+    /// Adds an event. If that begins a new fragment, returns the previous fragment.
+    pub(super) fn push(
+        &mut self,
+        event: WatchEvent,
+        request: &WatchCreateRequest,
+    ) -> Option<WithTail<WatchResponse>> {
+        if !is_wanted(&event, request) {
+            return None;
+        }
+
+        let event = etcd_event(event, request.prev_kv);
+        let is_full = self.tail.len() + encoded_len(EVENTS_FIELD, &event) >= self.max_bytes;
+        let full = if is_full { self.take(true) } else { None };
+        prost::encoding::message::encode(EVENTS_FIELD, &event, &mut self.tail);
+        SENT_EVENTS.add(1);
+        full
+    }
+
+    /// Returns the last fragment, or `None` if the filters have dropped all events.
+    pub(super) fn finish(mut self) -> Option<WithTail<WatchResponse>> {
+        self.take(false)
+    }
+
+    fn take(&mut self, fragment: bool) -> Option<WithTail<WatchResponse>> {
+        let tail = Bytes::from(std::mem::take(&mut self.tail));
+        (!tail.is_empty()).then(|| WithTail { head: WatchResponse { fragment, ..self.empty.clone() }, tail })
+    }
 }
 
 /// Returns the memory size of these events.
@@ -84,8 +140,7 @@ fn push_fragments(
     responses: &mut Vec<WatchResponse>,
 ) {
     let fragment = |events| WatchResponse { events, fragment: true, ..empty.clone() };
-    let max_bytes = if wants_fragments { FRAGMENT_BYTES.get() } else { RESPONSE_BYTES.get() };
-    let max_bytes = max_bytes.saturating_sub(fragment(Vec::new()).encoded_len());
+    let max_bytes = max_event_bytes(wants_fragments, empty);
     let size = |event: &api::Event| encoded_len(EVENTS_FIELD, event);
     let revision = |event: &api::Event| event.kv.as_ref().map(|kv| kv.mod_revision);
 

@@ -1,9 +1,9 @@
 //! The task that serves one watch of a watch stream. It fetches events from the cluster, and sends
 //! them in responses of a size that clients accept.
 //!
-//! Unsent events count against two memory limits (rule I14: memory stays within its limits). The
-//! *response budget* covers all tenants together, and a `Share` is a part of it. Each tenant also
-//! has a *memory quota*, which a response may exceed only with one of a few *overdraft permits*.
+//! Unsent events count against the memory limits (rule I14: memory stays within its limits). If
+//! there is no memory for them, the watcher drops them, waits for its turn, and fetches them again.
+//! A revision of any size can be sent, because its fragments are sent while it is being fetched.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,21 +17,20 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::response_queue::{Charge, Closed, RESPONSE_OVERHEAD_BYTES, ResponseSender};
-use super::responses::{cut_responses, encoded_events, memory_bytes};
+use super::backlog::Backlog;
+use super::response_queue::{Charge, Closed, ResponseSender};
+use super::responses::{Fragmenter, cut_responses, encoded_events};
 use crate::api::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use crate::context::CallContext;
 use crate::convert::{etcd_revision, parse_revision};
 use crate::error::EtcdError;
 use crate::grpc::WithTail;
-use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
-use crate::limits::response_budget::Share;
 use crate::metrics::activity::{Counted, OPEN_WATCHES, SENT_EVENTS, SLOW_WATCHES};
 use crate::origin::Origin;
 use crate::shared_watch::{Changes, Events, SharedWatch};
 
 /// A watch that starts in the past fetches at most this many batches of events before its first
-/// response. Each batch has about 1 MiB.
+/// response. Each batch has up to 4 MiB.
 const CATCH_UP_BATCHES: Cap<usize> = Cap::size(16, 1..=3);
 
 /// The maximum number of attempts in `first_watchable`. An attempt fails if the learner has
@@ -85,7 +84,9 @@ pub(super) struct Watcher {
     request: WatchCreateRequest,
     changes: SharedWatch,
     /// The events that have been fetched but not yet sent.
-    events: Vec<WatchEvent>,
+    backlog: Backlog,
+    /// Whether the events of the watch's first revision are sent without their previous records.
+    hides_previous: bool,
     /// The watch reports only the events after this revision.
     after: Revision,
     /// Every event up to this revision has been fetched.
@@ -123,7 +124,8 @@ impl Watcher {
             sender,
             request,
             changes,
-            events: Vec::new(),
+            backlog: Backlog::default(),
+            hides_previous: false,
             after,
             fetched: after,
             responses: 0,
@@ -158,6 +160,7 @@ impl Watcher {
                     Some(WatcherCommand::Pause(up_to, reply)) => {
                         is_paused = true;
                         let result = Box::pin(self.advance_to(up_to)).await;
+                        self.release_for_pause();
                         // This fails only if the stream has ended.
                         let _ = reply.send(self.sent);
                         result
@@ -193,25 +196,18 @@ impl Watcher {
         // The previous records of the first revision's events belong to the revision before the
         // watch's start. If that revision is compacted, they are omitted, as in etcd. Kubernetes
         // reacts to a missing previous record by listing the keys again.
-        //
-        // Check for the compaction before fetching events. Otherwise the events would stay in
-        // memory during the check, without being counted against the memory limits.
-        let hides_previous =
+        self.hides_previous =
             self.request.prev_kv && self.after < now && self.compaction_error(self.after).await.is_some();
 
         let _slow = (self.fetched < now).then(|| SLOW_WATCHES.enter());
         for _ in 0..CATCH_UP_BATCHES.get() {
-            let mut reservation = self.ctx.limiter.empty_reservation();
-            let mut share = Share::new(&self.ctx.limiter);
-            let bytes = memory_bytes(&self.events);
-            if self.fetched < now && reservation.grow_refetchable(bytes) && share.add_buffer(bytes).is_ok() {
-                self.fetch_batch().await?;
+            if self.fetched >= now
+                || !self.backlog.may_grow()
+                || self.backlog.ends_in_huge_revision(self.fetched)
+            {
+                break;
             }
-        }
-
-        if hides_previous {
-            let first = self.events.partition_point(|event| event.revision <= self.after.next());
-            self.events[..first].iter_mut().for_each(|event| event.before = None);
+            self.fetch_batch().await?;
         }
         self.send_all().await
     }
@@ -262,68 +258,106 @@ impl Watcher {
         self.sent = self.sent.max(self.fetched);
         self.responses += 1;
         self.postpone_progress();
-        self.sender.send_with_tails(Ok(vec![WithTail { head: self.empty_response(), tail }]), charge).await
+        self.sender
+            .send_with_tails(Ok(vec![WithTail { head: self.empty_response(), tail }]), Some(charge))
+            .await
     }
 
     /// Watchers of the same keys receive the same `changes`, which are encoded only once. Returns
     /// that encoding, and the charge for its memory. Returns `None` in these cases:
     ///
-    /// - The watcher can't send exactly these events: it has filters or older unsent events, or the
-    ///   last revision in `changes` is incomplete.
+    /// - The watcher can't send exactly these events: it has filters or older unsent events, must
+    ///   hide previous records, or the last revision in `changes` is incomplete.
     /// - `changes` is empty, or too large to be shared.
     /// - A memory limit is reached.
-    fn shared_encoding(&self, changes: &Changes) -> Option<(Bytes, Charge)> {
+    fn shared_encoding(&self, changes: &Changes) -> Option<(Bytes, Box<Charge>)> {
         let has_whole_revisions =
-            self.events.is_empty() && changes.events.last()?.revision <= self.changes.revision();
-        if !has_whole_revisions || !self.request.filters.is_empty() {
+            self.backlog.is_empty() && changes.events.last()?.revision <= self.changes.revision();
+        let has_hidden_records = self.hides_previous && self.sent <= self.after;
+        if !has_whole_revisions || has_hidden_records || !self.request.filters.is_empty() {
             return None;
         }
 
         let tail = encoded_events(changes, self.request.prev_kv)?;
-        let mut reservation = self.ctx.limiter.empty_reservation();
-        if tail.len() > SMALL_MESSAGE_BYTES {
-            let mut share = Share::new(&self.ctx.limiter);
-            share.add_buffer(tail.len()).ok()?;
-            reservation = reservation.with_share(share);
-        }
-        let fits = reservation.grow_for_response(RESPONSE_OVERHEAD_BYTES + tail.len());
-        fits.then_some((tail, Charge::Reservation { _held: reservation }))
+        let mut charge = Charge::new(&self.ctx.limiter);
+        charge.try_cover(tail.len()).then_some((tail, charge))
     }
 
-    /// Buffers fetched events. If the fetch failed, reports the error to the client and ends the
+    /// Buffers fetched events. If there is no memory for them, waits for it, and fetches the first
+    /// unsent events again. If a fetch has failed, reports the error to the client and ends the
     /// watch.
-    async fn buffer(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
-        match changes {
-            Ok(changes) => self.events.extend_from_slice(&changes.events),
+    async fn buffer(&mut self, mut changes: Result<Events, CallError>) -> Result<(), Closed> {
+        loop {
+            let batch = match changes {
+                Ok(batch) => batch,
+                Err(error) => {
+                    self.backlog = Backlog::default();
+                    let last = Box::pin(self.last_response(error)).await;
+                    self.sender.send(last.map(|response| vec![response]), None).await?;
+                    return Err(Closed);
+                }
+            };
+
+            if self.backlog.try_append(&batch.events, self.changes.revision(), &self.ctx.limiter) {
+                self.fetched = self.changes.revision();
+                return Ok(());
+            }
+
+            let first = self.backlog.discard().or(batch.events.first().map(|event| event.revision));
+            drop(batch);
+            self.rewind_to(first);
+            let _slow = SLOW_WATCHES.enter();
+            Box::pin(self.backlog.wait(&self.sender)).await;
+            changes = Box::pin(self.fetch()).await;
+        }
+    }
+
+    /// Makes the watcher fetch again from the revision `first`, if there is one.
+    fn rewind_to(&mut self, first: Option<Revision>) {
+        if let Some(first) = first {
+            self.fetched = Revision(first.0 - 1);
+            self.changes.rewind(self.fetched);
+        }
+    }
+
+    /// Drops the unsent events and releases their memory. They will be fetched again.
+    fn forget_backlog(&mut self) {
+        let first = std::mem::take(&mut self.backlog).discard();
+        self.rewind_to(first);
+    }
+
+    /// A pause lasts until all watchers of the stream have caught up, and until the client reads.
+    /// Those watchers may need memory, so a paused watcher must hold none.
+    fn release_for_pause(&mut self) {
+        if self.backlog.is_charged() {
+            self.forget_backlog();
+        }
+        if self.sender.is_full() {
+            self.changes.leave_poll();
+        }
+    }
+
+    /// Returns the response that cancels the watch after a failed fetch, or else the error that
+    /// ends the stream.
+    async fn last_response(&self, error: CallError) -> Result<WatchResponse, Status> {
+        match error {
             // This error also occurs if the cluster was replaced, which makes the watch's revision
             // meaningless. Reporting a compaction suits that case too, because etcd clients then
             // read everything again.
-            Err(CallError::Failed(Failure::Compacted { oldest })) => {
+            CallError::Failed(Failure::Compacted { oldest }) => {
                 let compact_revision = etcd_revision(Box::pin(self.first_watchable(oldest)).await);
                 // Set the header's revision to 0. Any other revision would tell the client that it
                 // has received the events up to that revision.
                 let header =
                     self.empty_response().header.map(|header| ResponseHeader { revision: 0, ..header });
-                let canceled =
-                    WatchResponse { header, canceled: true, compact_revision, ..self.empty_response() };
-                self.send_response(canceled).await?;
-                return Err(Closed);
+                Ok(WatchResponse { header, canceled: true, compact_revision, ..self.empty_response() })
             }
-            Err(CallError::Failed(Failure::Refused(refusal))) => {
+            CallError::Failed(Failure::Refused(refusal)) => {
                 let cancel_reason = cancel_reason(&self.ctx, &self.origin, refusal.into());
-                self.send_response(WatchResponse { canceled: true, cancel_reason, ..self.empty_response() })
-                    .await?;
-                return Err(Closed);
+                Ok(WatchResponse { canceled: true, cancel_reason, ..self.empty_response() })
             }
-            Err(error) => {
-                // The watch ends even if the error can't be sent because the client has gone.
-                let _ = self.sender.send(Err(EtcdError::from(error).into()), Charge::None).await;
-                return Err(Closed);
-            }
+            error => Err(EtcdError::from(error).into()),
         }
-
-        self.fetched = self.changes.revision();
-        Ok(())
     }
 
     /// Sends every event up to revision `up_to`, and no later events. The watcher may lag by
@@ -331,26 +365,25 @@ impl Watcher {
     /// its limits).
     async fn advance_to(&mut self, up_to: Revision) -> Result<(), Closed> {
         loop {
-            let is_fetched = self.fetched >= up_to;
             self.send_up_to(up_to).await?;
-            if is_fetched {
+            if self.fetched >= up_to {
                 return Ok(());
             }
-            if self.fetched < up_to {
-                self.fetch_batch().await?;
-            }
+            self.fetch_batch().await?;
         }
     }
 
-    /// Fetches the next events, or else learns up to which revision there are none.
+    /// Buffers the next events, or else learns up to which revision there are none.
     async fn fetch_batch(&mut self) -> Result<(), Closed> {
+        let changes = self.fetch().await;
+        self.buffer(changes).await
+    }
+
+    async fn fetch(&mut self) -> Result<Events, CallError> {
         // Only a few of a tenant's watchers may read the history at once. A watcher that already
         // has a long poll at the learner has no backlog to read, so it needs no permit.
-        let permit =
-            if self.changes.is_polling() { None } else { self.ctx.limiter.begin_history_fetch().await };
-        let changes = self.changes.next_batch_or_progress().await;
-        drop(permit);
-        self.buffer(changes).await
+        let _permits = if self.changes.is_polling() { None } else { self.ctx.limiter.begin_scan().await };
+        self.changes.next_batch_or_progress().await
     }
 
     /// Brings the watch up to the cluster's current revision, and sends a progress notification
@@ -362,9 +395,16 @@ impl Watcher {
         let now = self.ctx.newest_revision().await;
         let Some(now) = now.ok().map(|(now, _)| now).filter(|now| *now >= self.after) else { return Ok(()) };
         self.advance_to(now).await?;
-        self.send_up_to(self.fetched).await?;
         self.send_all().await?;
-        if self.responses == responses { self.send_response(self.empty_response()).await } else { Ok(()) }
+        if self.responses > responses {
+            return Ok(());
+        }
+
+        // Events that arrive while the watcher waits for its client would be counted nowhere.
+        if self.sender.is_full() {
+            self.changes.leave_poll();
+        }
+        self.sender.send(Ok(vec![self.empty_response()]), None).await
     }
 
     fn postpone_progress(&mut self) {
@@ -376,75 +416,40 @@ impl Watcher {
     /// Sends all buffered events. Does nothing while the watch's start revision is still in the
     /// future.
     async fn send_all(&mut self) -> Result<(), Closed> {
-        // Sending may drop the events for lack of memory, and fetch them again. That fetch can
-        // bring later events too, so repeat until all have been sent.
-        while self.fetched > self.after {
-            self.send_up_to(self.fetched).await?;
-            if self.sent >= self.fetched {
-                break;
-            }
+        if self.fetched <= self.after && self.backlog.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        self.send_up_to(Revision(u64::MAX)).await
     }
 
-    /// Reserves memory for the buffered events until they are written. If no memory is available,
-    /// the watcher drops its events, waits for an overdraft permit and for a share of the response
-    /// budget, and then fetches the events again.
-    async fn reserve_events(&mut self, up_to: Revision) -> Result<Charge, Closed> {
-        let Some(first) = self.events.first().filter(|first| first.revision <= up_to) else {
-            return Ok(Charge::None);
-        };
-
-        let bytes = memory_bytes(&self.events);
-        let charge = if bytes <= SMALL_MESSAGE_BYTES {
-            Charge::None
-        } else if let Some(charge) = self.try_charge(bytes) {
-            charge
-        } else {
-            (self.fetched, self.events) = (Revision(first.revision.0 - 1), Vec::new());
-            self.changes.rewind(self.fetched);
-            let _slow = SLOW_WATCHES.enter();
-            let overdraft = Box::pin(self.sender.overdraft()).await;
-            // Unlike a request, a watch waits for memory without a time limit.
-            let share = loop {
-                if let Ok(share) = Box::pin(Share::for_stream(&self.ctx.limiter, bytes)).await {
-                    break share;
-                }
-            };
-            while self.fetched < up_to {
-                Box::pin(self.fetch_batch()).await?;
+    /// Sends the buffered events up to revision `up_to`. If a huge revision has begun to arrive,
+    /// fetches and sends the rest of it too.
+    async fn send_up_to(&mut self, up_to: Revision) -> Result<(), Closed> {
+        loop {
+            self.send_whole_revisions(up_to.min(self.fetched)).await?;
+            if self.fetched >= up_to || !self.backlog.ends_in_huge_revision(self.fetched) {
+                return Ok(());
             }
-            Charge::Overdraft { _held: overdraft, _share: share }
-        };
+            Box::pin(self.stream_revision()).await?;
+
+            // The last fetch may have brought later events. They must not keep the memory from
+            // others, or a series of huge revisions would do so forever.
+            if self.ctx.limiter.is_contested() {
+                self.forget_backlog();
+            }
+        }
+    }
+
+    /// Sends the buffered events up to revision `up_to`, which must be completely fetched.
+    async fn send_whole_revisions(&mut self, up_to: Revision) -> Result<(), Closed> {
+        let events = self.take_events(up_to);
+        let charge = self.backlog.split_charge(&events, self.fetched, &self.ctx.limiter);
+        self.sent = self.sent.max(up_to);
+        if events.is_empty() {
+            return Ok(());
+        }
 
         self.ctx.limiter.take_turn(REFETCH_COST_BYTES).await;
-        Ok(charge)
-    }
-
-    /// Charges `bytes` to the response budget, and to the memory quota or an overdraft permit.
-    /// Returns `None` if that isn't possible without waiting.
-    fn try_charge(&self, bytes: usize) -> Option<Charge> {
-        let mut share = Share::new(&self.ctx.limiter);
-        share.add_buffer(bytes).ok()?;
-
-        let mut reservation = self.ctx.limiter.empty_reservation();
-        if reservation.grow_for_response(bytes) {
-            return Some(Charge::Reservation { _held: reservation.with_share(share) });
-        }
-        Some(Charge::Overdraft { _held: self.sender.try_overdraft()?, _share: share })
-    }
-
-    /// Sends the buffered events up to revision `up_to`.
-    async fn send_up_to(&mut self, up_to: Revision) -> Result<(), Closed> {
-        // The events of one revision are sent together, so stop at the last revision that is
-        // completely fetched.
-        let up_to = up_to.min(self.fetched);
-        let charge = self.reserve_events(up_to).await?;
-
-        let count = self.events.partition_point(|event| event.revision <= up_to);
-        self.sent = self.sent.max(up_to);
-        let later = self.events.split_off(count);
-        let events = std::mem::replace(&mut self.events, later);
         let responses = cut_responses(events, &self.request, &self.empty_response());
         if responses.is_empty() {
             return Ok(());
@@ -456,11 +461,54 @@ impl Watcher {
         self.sender.send(Ok(responses), charge).await
     }
 
-    fn empty_response(&self) -> WatchResponse {
-        WatchResponse { header: self.ctx.header(self.sent), watch_id: self.id, ..WatchResponse::default() }
+    /// Sends the revision after `fetched` in fragments, and fetches its events as the client reads
+    /// them. If a fetch fails, the watch is cancelled in place of the next fragment. etcd's clients
+    /// then discard the earlier fragments.
+    async fn stream_revision(&mut self) -> Result<(), Closed> {
+        let revision = self.fetched.next();
+        let empty = WatchResponse { header: self.ctx.header(revision), ..self.empty_response() };
+        let mut fragmenter = Fragmenter::new(&self.request, empty);
+        let mut sender = self.sender.fragments();
+        let _slow = SLOW_WATCHES.enter();
+
+        loop {
+            for event in self.take_events(revision) {
+                if let Some(fragment) = fragmenter.push(event, &self.request) {
+                    self.ctx.limiter.take_turn(fragment.tail.len()).await;
+                    sender.send(Ok(fragment)).await?;
+                }
+            }
+            if self.fetched >= revision {
+                break;
+            }
+
+            match self.changes.next_batch_or_progress().await {
+                Ok(changes) => self.backlog.refill(&changes.events, &self.ctx.limiter),
+                Err(error) => {
+                    let last = self.last_response(error).await;
+                    sender.send(last.map(|head| WithTail { head, tail: Bytes::new() })).await?;
+                    return Err(Closed);
+                }
+            }
+            self.fetched = self.changes.revision();
+            self.ctx.limiter.note_progress();
+        }
+
+        self.sent = revision;
+        let Some(last) = fragmenter.finish() else { return Ok(()) };
+        self.responses += 1;
+        self.postpone_progress();
+        sender.send(Ok(last)).await
     }
 
-    async fn send_response(&self, response: WatchResponse) -> Result<(), Closed> {
-        self.sender.send(Ok(vec![response]), Charge::None).await
+    fn take_events(&mut self, up_to: Revision) -> Vec<WatchEvent> {
+        if self.hides_previous {
+            self.backlog.hide_previous(self.after.next());
+        }
+        self.backlog.take(up_to)
+    }
+
+    fn empty_response(&self) -> WatchResponse {
+        WatchResponse { header: self.ctx.header(self.sent), watch_id: self.id, ..WatchResponse::default() }
     }
 }
