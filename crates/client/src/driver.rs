@@ -23,7 +23,7 @@ use std::time::Duration;
 use synod_link::host;
 use synod_link::{Affiliation, Outbox, Scope};
 use synod_protocol::Receipt;
-use synod_protocol::message::{KeyRange, Message};
+use synod_protocol::message::{KeyRange, Message, QueryReply, QueryResult, ToClient};
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::Actor;
 use synod_protocol::wire::CAP_CLIENT;
@@ -34,7 +34,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::clock::FOREVER;
-use crate::session::{DownReason, Effect, Randomness, Session};
+use crate::session::{DownReason, Effect, QueryRequest, Randomness, Session};
 use backpressure::WriteCredit;
 use connection::{Event, EventSender};
 pub use crowd::Crowd;
@@ -88,6 +88,8 @@ pub(crate) struct Driver {
     session: Session<ReplySender>,
     /// Whether the client acts for the callers of a gateway.
     is_gateway: bool,
+    /// Whether range queries outlast their deadlines while they make progress.
+    waits_for_progress: bool,
     /// Only a frugal client has one.
     crowd: Option<Arc<Crowd>>,
     start: Instant,
@@ -133,6 +135,7 @@ impl Driver {
         let driver = Driver {
             session,
             is_gateway,
+            waits_for_progress: false,
             crowd: None,
             configured,
             cluster,
@@ -230,7 +233,10 @@ impl Driver {
                 self.session.read(reply_to, key, consistency, now + deadline);
             }
             Request::Query(reply_to, query, deadline) => {
-                let (request, options) = *query;
+                let (request, mut options) = *query;
+                if self.waits_for_progress && matches!(request, QueryRequest::Look(_)) {
+                    options.progress_timeout = Some(deadline);
+                }
                 self.session.begin_query(reply_to, request, options, now + deadline);
             }
             // `Watch::after` has made the query needless.
@@ -239,7 +245,10 @@ impl Driver {
             Request::Settle(reply_to, deadline) => self.session.settle(reply_to, now + deadline),
             Request::Diagnose(reply_to) => self.session.diagnose(reply_to),
             Request::WaitForCounts(longer) => self.session.wait_for_counts(longer),
-            Request::WaitForDisks => self.session.wait_for_disks(),
+            Request::WaitForDisks => {
+                self.waits_for_progress = true;
+                self.session.wait_for_disks();
+            }
             Request::LeaveIdleSessions => self.session.leave_idle_sessions(),
             Request::MakeFrugal(crowd) => {
                 self.crowd = Some(crowd);
@@ -255,6 +264,11 @@ impl Driver {
             Request::WatchProgress(keys) => _ = self.progress_requests.insert(keys),
             Request::Close(reply_to, deadline) => self.session.close(reply_to, now + deadline),
         }
+    }
+
+    /// A query that nobody waits for gets no more time, so that it stops causing work.
+    fn on_query_progress(&mut self, id: u64, now: Duration) {
+        self.session.on_query_progress(id, now, |reply_to| !reply_to.is_closed());
     }
 
     fn on_event(&mut self, (node, id, event): (NodeId, u64, Event), now: Duration) {
@@ -282,10 +296,18 @@ impl Driver {
             }
             Event::Message(message) => {
                 self.slow_writes.find_overdue(&self.session, now);
+                if let ToClient::Seen(QueryReply { id, sight, .. }) = &message
+                    && *sight == QueryResult::RETRY_AT_ONCE
+                {
+                    self.on_query_progress(*id, now);
+                }
                 self.session.on_message(node, message, now);
             }
             Event::Receipt(receipt) => self.on_receipt(*receipt),
-            Event::Queued(ids) => self.session.on_queued(node, &ids, now),
+            Event::Queued(ids) => {
+                ids.iter().for_each(|id| self.on_query_progress(*id, now));
+                self.session.on_queued(node, &ids, now);
+            }
             Event::TryPeer => self.session.on_try_peer(node),
             Event::Compacted(revision) => self.session.on_compacted(node, revision),
             Event::KeepaliveReply => self.session.on_keepalive_reply(node, now),

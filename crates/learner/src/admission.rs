@@ -30,19 +30,19 @@ mod hints;
 mod reply_budget;
 mod rights;
 
+use synod_protocol::ClientId;
 use synod_protocol::command::{Refusal, SessionId};
-use synod_protocol::fair_scheduling::CallerId;
+use synod_protocol::fair_scheduling::{CallerId, Flow};
 use synod_protocol::message::{HistoryRequest, KeyRange, QueryKind, QueryResult, RangeQuery};
 use synod_protocol::rights::{Access, Actor, Rights};
 use synod_protocol::role::ProtocolViolation;
 use synod_protocol::tuning::Tuning;
-use synod_protocol::{ClientId, Revision};
 use synod_store::{Permission, StateMachine, Storage, permission_for_query};
 
 use crate::query::busy;
 use crate::state::State;
 use crate::timer::Out;
-pub(crate) use fair_scheduling::{Job, MemoryOwner, QUEUED_TIMER};
+pub(crate) use fair_scheduling::{Job, MAX_STEP_BYTES, MemoryOwner, QUEUED_TIMER};
 use fair_scheduling::{SMALL_READ_BYTES, Scheduler};
 use hints::Hints;
 use reply_budget::ReplyBudget;
@@ -299,15 +299,26 @@ impl Admission {
         self.budget.charge(client, bytes);
     }
 
-    /// Charges a scan of the history that starts at revision `from`.
-    pub(crate) fn charge_history_scan<S: Storage>(
-        &mut self,
-        client: ClientId,
-        from: Revision,
-        state: &State<S>,
-    ) {
-        let revisions = state.machine.revision().0.saturating_sub(from.0);
-        self.scheduler.charge_history_scan(client, revisions, state.config.tuning.chunk_bytes);
+    /// Charges work that the size of a reply doesn't show, such as a search in the history.
+    pub(crate) fn charge_work(&mut self, client: ClientId, bytes: u64) {
+        self.scheduler.charge_search(client, bytes);
+    }
+
+    /// Counts the fixed cost of requests towards the length of this step. Their tenants have paid
+    /// that cost when they took their turns.
+    #[inline]
+    pub(crate) fn count_step_work(&mut self, bytes: u64) {
+        self.scheduler.add_step_bytes(bytes);
+    }
+
+    /// The work of this step so far, in bytes.
+    pub(crate) fn step_bytes(&self) -> u64 {
+        self.scheduler.step_bytes()
+    }
+
+    /// The queue in which this client's requests take turns with those of other tenants.
+    pub(crate) fn flow_of(&self, client: ClientId) -> Flow {
+        self.scheduler.flow_of(client)
     }
 
     /// Charges a reply of `bytes` as memory, but not as work.

@@ -10,6 +10,7 @@
 
 mod backfill;
 mod fetch;
+mod indexer;
 mod scan;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,8 @@ use crate::timer::Out;
 use backfill::Backfill;
 pub(crate) use backfill::{BACKFILL_TIMER, Readiness};
 pub(crate) use fetch::on_history_fetch;
+pub(crate) use indexer::INDEX_TIMER;
+use indexer::Indexer;
 pub(crate) use scan::{
     cursor_after, defer_miss, hide_compacted, max_scan_bytes, read_error_result, unchanged_until,
 };
@@ -41,6 +44,20 @@ pub(crate) struct LocalHistory {
     /// `None` until `enable_backfill` is called. A backfill needs a history store to which older
     /// pages can be prepended.
     backfill: Option<Backfill>,
+    indexer: Indexer,
+    /// What the history lacked at the last tick.
+    missing: Missing,
+    /// Whether `missing` has changed at the last tick.
+    is_filling: bool,
+}
+
+/// The parts of the history that are still to come, and for which readers wait.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Missing {
+    /// How far the deletes of a large range delete have been recorded, if one is in progress.
+    deletes_after: Option<EntryOffset>,
+    /// The oldest revision, if a backfill is in progress.
+    revisions_before: Option<Revision>,
 }
 
 impl LocalHistory {
@@ -51,12 +68,44 @@ impl LocalHistory {
             history: History::new(start, max_bytes),
             page_cursors: BTreeMap::new(),
             backfill: None,
+            indexer: Indexer::default(),
+            missing: Missing::default(),
+            is_filling: false,
         }
     }
 
     /// Continues the history that `store` has on disk.
     pub(crate) fn attach_store(&mut self, store: Arc<dyn HistoryStore>, resume: ResumeState) {
         self.history.attach_store(store, resume);
+        self.indexer.restart();
+    }
+
+    /// Advances the background work: the backfill, and the building of the index. `known` is the
+    /// highest slot that is known to be chosen.
+    pub(crate) fn on_tick<S: Storage>(
+        &mut self,
+        readiness: Readiness,
+        known: Slot,
+        state: &mut State<S>,
+        effects: &mut Out,
+    ) {
+        self.drive_backfill(state, effects, |backfill, state| backfill.on_tick(readiness, state));
+        self.indexer.on_tick(known, &self.history, state, effects);
+
+        let missing = Missing {
+            deletes_after: self.history.hole_progress(),
+            revisions_before: state.expects_history.then(|| self.history.oldest_readable()),
+        };
+        self.is_filling = std::mem::replace(&mut self.missing, missing) != missing;
+    }
+
+    pub(crate) fn on_index_timer<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
+        self.indexer.build_slice(&self.history, state, effects);
+    }
+
+    /// Whether a large range delete or a backfill has recently added changes that were missing.
+    pub(crate) fn is_filling(&self) -> bool {
+        self.is_filling
     }
 
     /// Starts a backfill, which prepends older pages from the peers' histories to the store.
@@ -79,6 +128,7 @@ impl LocalHistory {
         // compacted revisions (D9). The history may not know of it, for example if a snapshot has
         // skipped that command.
         self.history.compact(state.machine.compacted());
+        self.indexer.restart();
         let backfill = self.backfill.insert(Backfill::new(readiness));
         state.expects_history = backfill.is_under_way(&self.history, state);
     }

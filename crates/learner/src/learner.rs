@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use synod_protocol::message::{LearnerStatus, Subscribe};
+use synod_protocol::command::BatchVersion;
+use synod_protocol::message::{LearnerStatus, StreamMode, Subscribe};
 use synod_protocol::{ClusterId, ClusterVersion, LearnerId, Slot};
 use synod_store::history::{History, HistoryStore, ResumeState};
 use synod_store::{MemoryStorage, StateMachine, Storage};
@@ -138,6 +139,33 @@ impl<S: Storage> Learner<S> {
             Readiness::Behind(applied)
         } else {
             Readiness::Ready
+        }
+    }
+
+    /// The slot above which acceptors must keep the log for peers. There is none while the
+    /// acceptors are full: a slow transfer must not stop the cluster, even if it then has to start
+    /// over.
+    pub(crate) fn pinned(&self) -> Option<Slot> {
+        self.snapshot_sender.pinned().filter(|_| !self.checkpoints.acceptors_are_full())
+    }
+
+    /// Asks a proposer for its stream, and reports what log truncation depends on (S11).
+    pub(crate) fn subscription(&self) -> Subscribe {
+        let (state, log) = (&self.state, self.replication.log());
+        // An older leader raises the version to whatever all learners allow, so they allow no more
+        // than 2.
+        let version = state.version.map(|version| BatchVersion::from(version).min(BatchVersion::V2));
+        // A synced state counts (S11) only if it is right (S7), and its files are intact.
+        let is_unfit = state.suspects_divergence || state.corruption.is_some();
+        Subscribe {
+            next: log.next(),
+            synced: if is_unfit { Slot::ZERO } else { self.checkpoints.released() },
+            pinned: self.pinned(),
+            wants: if log.is_far_behind() { StreamMode::Nothing } else { self.demand.stream_mode() },
+            known: state.rosters.version(),
+            rules: state.machine.max_applicable_version().min(version.unwrap_or(BatchVersion::V2)),
+            is_full: self.checkpoints.blocks_writes(state.machine.storage()),
+            used: version.unwrap_or_default(),
         }
     }
 

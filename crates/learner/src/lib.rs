@@ -43,12 +43,11 @@ mod watch;
 
 use std::sync::Arc;
 
-use synod_protocol::command::BatchVersion;
 use synod_protocol::fair_scheduling::{CALL_BYTES, CallerId};
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::{
-    Attach, Chosen, Consistency, Fetched, QueryKind, StateHashes, Status, StreamMode, Subscribe, ToClient,
-    ToLearner, ToProposer,
+    Attach, Chosen, Consistency, Fetched, QueryKind, StateHashes, Status, StreamMode, ToClient, ToLearner,
+    ToProposer,
 };
 use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::{Members, NodeIdentity};
@@ -67,7 +66,7 @@ pub use checkpoint::Checkpoint;
 use checkpoint::TIMED_CHECKPOINT;
 pub use config::Config;
 use divergence::MAX_CHAINS_PER_MESSAGE;
-use history::BACKFILL_TIMER;
+use history::{BACKFILL_TIMER, INDEX_TIMER};
 pub use learner::Learner;
 use read::{GetHandler, PendingRead, QueryContext, QuorumReply, RangeQueries, ReadKind};
 use replication::RELAY_TIMER;
@@ -155,33 +154,6 @@ impl<S: Storage> Learner<S> {
         self.state.suspects_divergence = self.divergence.on_chains(from, chains, &self.state, effects);
     }
 
-    /// The slot above which acceptors must keep the log for peers. There is none while the
-    /// acceptors are full: a slow transfer must not stop the cluster, even if it then has to start
-    /// over.
-    fn pinned(&self) -> Option<Slot> {
-        self.snapshot_sender.pinned().filter(|_| !self.checkpoints.acceptors_are_full())
-    }
-
-    /// Asks a proposer for its stream, and reports what log truncation depends on (S11).
-    fn subscription(&self) -> Subscribe {
-        let (state, log) = (&self.state, self.replication.log());
-        // An older leader raises the version to whatever all learners allow, so they allow no more
-        // than 2.
-        let version = state.version.map(|version| BatchVersion::from(version).min(BatchVersion::V2));
-        // A synced state counts (S11) only if it is right (S7), and its files are intact.
-        let is_unfit = state.suspects_divergence || state.corruption.is_some();
-        Subscribe {
-            next: log.next(),
-            synced: if is_unfit { Slot::ZERO } else { self.checkpoints.released() },
-            pinned: self.pinned(),
-            wants: if log.is_far_behind() { StreamMode::Nothing } else { self.demand.stream_mode() },
-            known: state.rosters.version(),
-            rules: state.machine.max_applicable_version().min(version.unwrap_or(BatchVersion::V2)),
-            is_full: self.checkpoints.blocks_writes(state.machine.storage()),
-            used: version.unwrap_or_default(),
-        }
-    }
-
     /// Subscribes wherever that is due. A learner that may lack slots always does.
     fn subscribe_to_all(&mut self, effects: &mut Out) {
         let subscribe = self.subscription();
@@ -205,8 +177,7 @@ impl<S: Storage> Learner<S> {
         self.demand.on_subscribe_tick(self.sessions.has_clients());
         self.lease_expiry.on_subscribe_tick(&self.state);
         let readiness = self.readiness_for_backfill();
-        self.history
-            .drive_backfill(&mut self.state, effects, |backfill, state| backfill.on_tick(readiness, state));
+        self.history.on_tick(readiness, self.replication.log().known(), &mut self.state, effects);
         self.subscribe_to_all(effects);
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
     }
@@ -693,6 +664,8 @@ impl<S: Storage> Role for Learner<S> {
             self.admission.on_queued_timer(effects);
         } else if timer == BACKFILL_TIMER {
             self.history.drive_backfill(&mut self.state, effects, |backfill, _| backfill.on_pause_over());
+        } else if timer == INDEX_TIMER {
+            self.history.on_index_timer(&self.state, effects);
         }
     }
 

@@ -17,6 +17,12 @@ pub(crate) fn busy<S: Storage>(state: &State<S>) -> QueryResult {
     QueryResult::Busy { retry_ms: state.config.tuning.times.busy_retry_ms }
 }
 
+/// Tells a client that its range query `id` waits for something that is making progress. Send this
+/// before a `Busy` result, so that a gateway keeps retrying the query instead of refusing it.
+pub(crate) fn report_progress(client: ClientId, id: u64, effects: &mut Out) {
+    effects.send_control(client, Control::Queued(vec![id]));
+}
+
 /// Sends the result of the client's range query or watch `id`.
 pub(crate) fn send_result<S: Storage>(
     client: ClientId,

@@ -10,6 +10,7 @@ mod demand;
 mod disk_full;
 mod divergence;
 mod fair_scheduling;
+mod history_index;
 mod join;
 mod leaks;
 mod lease_expiry;

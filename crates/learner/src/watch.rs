@@ -11,6 +11,11 @@
 //! behind, and scans the history. A synced watch is up to date, and waits for the next slot that
 //! changes its keys.
 //!
+//! Thousands of unsynced watches may arrive at once, but one step serves only a bounded amount of
+//! them. The others are *postponed*: their clients are told when to ask again. They can't wait in a
+//! queue here, because no later range query of their client may overtake them. A gateway's other
+//! clients would then wait for all of them.
+//!
 //! If a user loses the permission for a synced watch, the watch ends immediately (A7: users see
 //! only the keys that their roles allow). Otherwise the client would get the refusal later, in
 //! place of the next event. If it then started a new watch, it would miss that event.
@@ -28,13 +33,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use synod_protocol::command::Refusal;
+use synod_protocol::fair_scheduling::CALL_BYTES;
 use synod_protocol::message::{KeyRange, QueryResult, RangeQuery, WatchCursor, WatchRequest};
 use synod_protocol::selection::OldValues;
 use synod_protocol::{ClientId, Revision};
 use synod_store::Storage;
 use synod_store::history::History;
 
-use crate::admission::{Admission, Rejection, Request, may_serve};
+use crate::admission::{Admission, MAX_STEP_BYTES, Rejection, Request, may_serve};
 use crate::history::{cursor_after, defer_miss, read_error_result};
 use crate::query::{busy, send_result, truncate_bounds};
 use crate::read::QuorumReads;
@@ -44,6 +50,14 @@ use crate::timer::Out;
 use event_batch::EventBatch;
 use synced::{Reservation, SyncedWatches, WatchId};
 use unsynced::{MIN_BATCHED_WATCHES, SharedScan};
+
+/// The work that one step may spend on watches with recent cursors. It exceeds `MAX_STEP_BYTES`,
+/// because those watches share their events, which makes their replies cheap for their size.
+const MAX_RECENT_BYTES: u64 = 4 * MAX_STEP_BYTES;
+/// The estimated duration of a step that serves unsynced watches, in milliseconds.
+const STEP_MS: u64 = 4;
+/// The longest time for which a watch is postponed, in milliseconds.
+const MAX_POSTPONE_MS: u64 = 250;
 
 /// The watches that haven't been answered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -84,6 +98,21 @@ fn is_restored<S: Storage>(history: &History, state: &State<S>) -> bool {
     state.machine.is_restored() || history.is_restored()
 }
 
+/// Reorders watches so that the tenants take turns (A8: no user can take all resources).
+fn interleave_tenants(
+    watches: Vec<(Watcher, WatchRequest)>,
+    admission: &Admission,
+) -> Vec<(Watcher, WatchRequest)> {
+    let mut counts = BTreeMap::new();
+    let mut by_turn = BTreeMap::new();
+    for (place, (from, watch)) in watches.into_iter().enumerate() {
+        let turn: &mut u64 = counts.entry(admission.flow_of(from.client)).or_default();
+        *turn += 1;
+        by_turn.insert((*turn, place), (from, watch));
+    }
+    by_turn.into_values().collect()
+}
+
 impl Watches {
     /// Queues a watch. [`Watches::handle_arrived`] must be called before any other kind of message
     /// is handled.
@@ -100,25 +129,57 @@ impl Watches {
         !self.arrived.is_empty()
     }
 
-    /// Handles the queued watches. Each is either answered, or stored to wait for changes.
+    /// Handles the queued watches. Each is answered, postponed, or stored to wait for changes.
     pub(crate) fn handle_arrived<S: Storage>(
         &mut self,
         context: &mut WatchContext<'_, S>,
         effects: &mut Out,
     ) {
         let mut unsynced = Vec::new();
+        let mut far_behind = Vec::new();
         for (from, watch) in std::mem::take(&mut self.arrived) {
-            match unsynced::needs_scan(&watch, context.state) {
-                true => unsynced.push((from, watch)),
-                false => self.handle(from, watch, None, context, effects),
+            if !unsynced::needs_scan(&watch, context.state) {
+                self.handle(from, watch, None, context, effects);
+            } else if context.history.index().is_recent(watch.after.revision) {
+                unsynced.push((from, watch));
+            } else {
+                far_behind.push((from, watch));
             }
         }
 
         // Sort the watches by cursor, so that they can share one pass over the history.
         unsynced.sort_by_key(|(_, watch)| watch.after);
-        let (is_batched, mut shared) = (unsynced.len() >= MIN_BATCHED_WATCHES.get(), SharedScan::default());
-        for (from, watch) in unsynced {
-            self.handle(from, watch, is_batched.then_some(&mut shared), context, effects);
+        let is_batched = unsynced.len() >= MIN_BATCHED_WATCHES.get();
+        let mut shared = SharedScan::default();
+        self.handle_unsynced(unsynced, is_batched.then_some(&mut shared), MAX_RECENT_BYTES, context, effects);
+
+        // These watches have their own budget, so that neither kind starves the other.
+        let far_behind = interleave_tenants(far_behind, context.admission);
+        self.handle_unsynced(far_behind, None, MAX_STEP_BYTES, context, effects);
+    }
+
+    /// Handles watches in order until that has taken `max_bytes` of work, and postpones the rest.
+    fn handle_unsynced<S: Storage>(
+        &mut self,
+        watches: Vec<(Watcher, WatchRequest)>,
+        mut shared: Option<&mut SharedScan>,
+        max_bytes: u64,
+        context: &mut WatchContext<'_, S>,
+        effects: &mut Out,
+    ) {
+        let limit_bytes = context.admission.step_bytes() + max_bytes;
+        let mut served: u64 = 0;
+        for (place, (from, watch)) in (0u64..).zip(watches) {
+            if context.admission.step_bytes() <= limit_bytes {
+                served += 1;
+                self.handle(from, watch, shared.as_deref_mut(), context, effects);
+            } else {
+                // Spread the retries over the steps that they will need, so that few watches are
+                // postponed again.
+                let retry_ms = (STEP_MS * (place - served) / served).clamp(1, MAX_POSTPONE_MS);
+                self.cancel(from.client, watch.id);
+                send_result(from.client, watch.id, QueryResult::Busy { retry_ms }, context.state, effects);
+            }
         }
     }
 
@@ -135,6 +196,7 @@ impl Watches {
         let (history, admission, state) = (context.history, &mut *context.admission, context.state);
         let reservation = Reservation::new(admission.memory_owner(from), &keys);
         truncate_bounds(&mut keys, state);
+        admission.count_step_work(CALL_BYTES);
 
         // Replace any watch with the same id, because the request may have been sent twice.
         self.cancel(from, id);
@@ -161,10 +223,10 @@ impl Watches {
         } else if after.revision >= newest {
             no_events()
         } else {
-            if !history.index().covers(after.revision) {
-                admission.charge_history_scan(from, after.revision, state);
-            }
-            match unsynced::scan(&keys, after, old_values, shared, history, state) {
+            let work_before = history.work_bytes();
+            let scanned = unsynced::scan(&keys, after, old_values, shared, history, state);
+            admission.charge_work(from, history.work_bytes() - work_before);
+            match scanned {
                 Ok(found) => found.or_else(no_events),
                 Err(error) => {
                     let result = read_error_result(error, history, state);

@@ -24,6 +24,7 @@ mod page;
 mod raised_limit;
 mod replay;
 mod undo;
+mod work;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use synod_protocol::command::BatchHeader;
+use synod_protocol::fair_scheduling::KEY_BYTES;
 use synod_protocol::message::{KeyRange, WatchCursor};
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::{Revision, Slot};
@@ -52,6 +54,7 @@ pub use replay::{RecoveryTarget, Replay, ReplayError};
 #[doc(hidden)]
 pub use undo::{ChangedKeys, OldRecord, UndoRequest};
 pub use undo::{UndoRecords, UndoScans};
+use work::WorkMeter;
 
 /// The number of pages that stay in memory, however small the budget is.
 const MIN_PAGES: usize = 7;
@@ -83,6 +86,14 @@ pub enum SeekTarget {
 }
 
 impl SeekTarget {
+    /// The target that is in the page which ends at `end`, or which contains it.
+    fn just_before(end: EntryOffset) -> SeekTarget {
+        SeekTarget::At(match end {
+            (slot, 0) => (slot.previous(), u64::MAX),
+            (slot, entry) => (slot, entry - 1),
+        })
+    }
+
     /// Whether the target is at or after `position`, so that all entries before `position` can be
     /// skipped.
     pub fn is_at_or_after(self, position: HistoryPosition) -> bool {
@@ -214,6 +225,7 @@ pub struct History {
     store: Option<Arc<dyn HistoryStore>>,
     holes: Holes,
     index: Index,
+    work: WorkMeter,
     /// The store's last answer to [`HistoryStore::is_congested`].
     is_congested: bool,
 }
@@ -234,6 +246,7 @@ impl History {
             store: None,
             holes: Holes::default(),
             index: Index::default(),
+            work: WorkMeter::default(),
             is_congested: false,
         }
     }
@@ -297,8 +310,13 @@ impl History {
             self.pages.pop_front();
         }
 
+        self.index.trim(self.first_retained());
+    }
+
+    /// Where the oldest page begins, whether it is in memory or in the store.
+    fn first_retained(&self) -> EntryOffset {
         let stored = self.store.iter().filter_map(|store| store.first());
-        self.index.trim(stored.fold(self.first_in_memory().spot, |first, stored| first.min(stored.spot)));
+        stored.fold(self.first_in_memory().spot, |first, stored| first.min(stored.spot))
     }
 
     /// Whether further changes should wait for the history store. This is a cached answer, so a
@@ -398,7 +416,21 @@ impl History {
             let place = self.pages.partition_point(|it| start.is_at_or_after(it.page.head.to));
             return Ok(self.pages[place].page.clone());
         }
-        self.store.as_ref().ok_or(HistoryReadError::Forgotten)?.find(start)
+        self.load_page(start)
+    }
+
+    /// Reads the page that contains `start` from the store.
+    fn load_page(&self, start: SeekTarget) -> Result<Page, HistoryReadError> {
+        let page = self.store.as_ref().ok_or(HistoryReadError::Forgotten)?.find(start)?;
+        self.work.add(page.head.bytes);
+        Ok(page)
+    }
+
+    /// The total work that readers of this history and its index have caused, expressed as bytes
+    /// read. The difference between two calls is the cost of the reads in between.
+    #[doc(hidden)]
+    pub fn work_bytes(&self) -> u64 {
+        self.work.total_bytes()
     }
 
     /// Returns a reader that uses the index to find the changes of some keys without scanning the
@@ -443,6 +475,21 @@ impl History {
     /// isn't read if `skips` returns true for it.
     fn read(
         &self,
+        start: SeekTarget,
+        skips: impl Fn(&KeySpan) -> bool,
+        mut visit: impl FnMut((HistoryPosition, HistoryEntry<'_>)) -> ControlFlow<()>,
+    ) -> Result<(), HistoryReadError> {
+        let mut visited = 0;
+        let result = self.read_unmetered(start, skips, |entry| {
+            visited += 1;
+            visit(entry)
+        });
+        self.work.add(visited * KEY_BYTES);
+        result
+    }
+
+    fn read_unmetered(
+        &self,
         mut start: SeekTarget,
         skips: impl Fn(&KeySpan) -> bool,
         mut visit: impl FnMut((HistoryPosition, HistoryEntry<'_>)) -> ControlFlow<()>,
@@ -465,7 +512,7 @@ impl History {
                 mark = found.last_mark(|position| start.is_at_or_after(position));
                 found.page.clone()
             } else {
-                self.store.as_ref().ok_or(HistoryReadError::Forgotten)?.find(start)?
+                self.load_page(start)?
             };
 
             let (from, offset) = mark.unwrap_or((page.head.from, 0));

@@ -118,6 +118,13 @@ impl<T> Session<T> {
         }
     }
 
+    /// Handles a sign that the range query `id` is making progress at a learner, or waits in a
+    /// queue that does. A query with a `progress_timeout` then gets more time, as long as its
+    /// `reply_to` satisfies `is_awaited`.
+    pub(crate) fn on_query_progress(&mut self, id: u64, now: Duration, is_awaited: impl Fn(&T) -> bool) {
+        self.queries.extend_deadline(id, now, is_awaited);
+    }
+
     fn postpone_reads(&mut self, until: Duration) {
         self.reads.postpone_retries(until);
         self.queries.postpone_retries(until);

@@ -81,6 +81,8 @@ pub(crate) struct QueryOptions {
     pub(crate) selection: Option<Box<Selection>>,
     /// Whether the events of a watch must include the previous values of the keys.
     pub(crate) old_values: OldValues,
+    /// If set, each sign of progress moves a range query's deadline to this long after that sign.
+    pub(crate) progress_timeout: Option<Duration>,
 }
 
 /// The confirmed progress of the watches: every watch that was sent with an ID below `below_id` has
@@ -440,6 +442,18 @@ impl<T> Queries<T> {
         };
         self.reschedule(id, pending.due.max(now + MIN_TIMEOUT));
         true
+    }
+
+    /// Moves the deadline of the range query `id` by its `progress_timeout`, if its `reply_to`
+    /// satisfies `is_awaited`.
+    pub(super) fn extend_deadline(&mut self, id: u64, now: Duration, is_awaited: impl Fn(&T) -> bool) {
+        if let Some(Pending { reply_to: Some(reply_to), options, .. }) = self.pending.get(&id)
+            && let Some(timeout) = options.progress_timeout
+            && is_awaited(reply_to)
+            && let Some(pending) = self.take(id)
+        {
+            self.insert(id, Pending { deadline: pending.deadline.max(now + timeout), ..pending });
+        }
     }
 
     /// Begins a progress probe if there are watches, and the interval has passed.

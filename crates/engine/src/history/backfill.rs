@@ -81,8 +81,9 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     /// newest of these pages, in seconds since 1970.
     fn count_kept(&self, file_set: &FileSet, mut changed_s: u64, capacity: Capacity, now_s: u64) -> usize {
         let FileSet { files, pending_bytes, older, .. } = file_set;
-        let page_bytes = pending_bytes + files.iter().map(|file| file.page_bytes).sum::<u64>();
-        let disk_bytes = pending_bytes + files.iter().map(|file| file.bytes).sum::<u64>();
+        let index_bytes = file_set.first().map_or(0, |first| self.index_files.sizes().bytes_from(first.spot));
+        let page_bytes = index_bytes + pending_bytes + files.iter().map(|file| file.page_bytes).sum::<u64>();
+        let disk_bytes = index_bytes + pending_bytes + files.iter().map(|file| file.bytes).sum::<u64>();
 
         let mut added_bytes = 0;
         for (count, page) in older.iter().enumerate() {

@@ -4,7 +4,7 @@
 //!
 //! The files are never synced. A run is removed when its stretch of the history is dropped, or at
 //! the next start. The index verifies the data that it reads, and rebuilds any run that is corrupt
-//! or missing.
+//! or missing. The files count towards the history's limits on disk space.
 
 use std::collections::BTreeMap;
 use std::io::{IoSlice, Result};
@@ -26,11 +26,29 @@ pub(super) struct IndexFiles(Mutex<Runs>);
 
 #[derive(Default)]
 struct Runs {
-    /// For each run's number, the position at which the run's stretch of the history ends.
-    ends: BTreeMap<u64, EntryOffset>,
+    /// All runs by their numbers, including the unwritten ones.
+    extents: BTreeMap<u64, Extent>,
     unwritten: BTreeMap<u64, Bytes>,
     last_number: u64,
     is_failing: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Extent {
+    /// The position at which the run's stretch of the history ends.
+    end: EntryOffset,
+    /// The size of the run's file.
+    bytes: u64,
+}
+
+/// The sizes of the runs at one moment.
+pub(super) struct IndexSizes(Vec<Extent>);
+
+impl IndexSizes {
+    /// The bytes that the index needs if the history begins at `first`.
+    pub(super) fn bytes_from(&self, first: EntryOffset) -> u64 {
+        self.0.iter().filter(|run| run.end > first).map(|run| run.bytes).sum()
+    }
 }
 
 pub(super) fn file_name(number: u64) -> String {
@@ -42,14 +60,18 @@ impl IndexFiles {
         let mut runs = lock(&self.0);
         runs.last_number += 1;
         let number = runs.last_number;
-        runs.ends.insert(number, end);
+        runs.extents.insert(number, Extent { end, bytes: run.len() as u64 });
         runs.unwritten.insert(number, run);
         number
     }
 
     /// Marks all runs as obsolete, so that the next write removes them.
     pub(super) fn clear(&self) {
-        lock(&self.0).ends.values_mut().for_each(|end| *end = EntryOffset::default());
+        lock(&self.0).extents.values_mut().for_each(|run| run.end = EntryOffset::default());
+    }
+
+    pub(super) fn sizes(&self) -> IndexSizes {
+        IndexSizes(lock(&self.0).extents.values().copied().collect())
     }
 
     pub(super) fn is_failing(&self) -> bool {
@@ -80,12 +102,16 @@ impl IndexFiles {
     }
 
     fn remove_before(&self, disk: &mut impl Disk, first: EntryOffset) -> Result<()> {
-        let obsolete: Vec<u64> =
-            lock(&self.0).ends.iter().filter(|(_, end)| **end <= first).map(|(number, _)| *number).collect();
+        let obsolete: Vec<u64> = lock(&self.0)
+            .extents
+            .iter()
+            .filter(|(_, run)| run.end <= first)
+            .map(|(number, _)| *number)
+            .collect();
         for number in obsolete {
             lock(&self.0).unwritten.remove(&number);
             if_exists(disk.remove(&file_name(number)))?;
-            lock(&self.0).ends.remove(&number);
+            lock(&self.0).extents.remove(&number);
         }
         Ok(())
     }

@@ -14,6 +14,7 @@ use synod_store::history::{Page, PageHeader};
 use tracing::warn;
 
 use super::frame::{Frame, Packer};
+use super::index_files::IndexSizes;
 use super::{
     FileSet, HistoryFiles, INDEX_INTERVAL_BYTES, Segment, WRITE_BYTES, if_exists, lock, segment_name,
 };
@@ -45,7 +46,7 @@ const NUMBERS_FOR_BACKFILL: u64 = 1_000_000_000;
 /// How much history is retained.
 #[derive(Clone, Copy)]
 struct Budget {
-    /// The total size of the pages that are retained regardless of their age.
+    /// The total size of the pages that are retained regardless of their age, with their index.
     bytes: u64,
     /// Pages younger than this many seconds are retained beyond `bytes`.
     min_age_s: u64,
@@ -67,11 +68,12 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let max_bytes = self.max_bytes.min(disk_share(capacity));
         let budget = Budget { bytes: max_bytes, min_age_s: self.min_age_s, capacity };
 
+        let index = self.index_files.sizes();
         let (retention, bytes, dropped, mut pages) = {
             let mut file_set = lock(&self.file_set);
             (
                 file_set.retention.unsaved(now_s),
-                file_set.trim(budget, now_s),
+                file_set.trim(budget, &index, now_s),
                 file_set.dropped.clone(),
                 file_set.pending.clone(),
             )
@@ -226,13 +228,18 @@ impl FileSet {
     }
 
     /// Drops the oldest pages that exceed the budget, and returns the size of the remaining pages.
-    /// Some pages are kept beyond the budget, as long as the history is no larger than the free
-    /// disk space:
+    /// All limits apply to the pages together with their index. Some pages are kept beyond the
+    /// budget, as long as the history is no larger than the free disk space:
     ///
     /// - Pages that an archive needs.
     /// - Pages younger than `min_age_s`, and pages that a list (a paginated range read) in progress
     ///   needs. For these, the history must also fit into `disk_share`.
-    fn trim(&mut self, Budget { bytes: max_bytes, min_age_s, capacity }: Budget, now_s: u64) -> u64 {
+    fn trim(
+        &mut self,
+        Budget { bytes: max_bytes, min_age_s, capacity }: Budget,
+        index: &IndexSizes,
+        now_s: u64,
+    ) -> u64 {
         let (mut bytes, mut disk_bytes) = (self.pending_bytes, self.pending_bytes);
         for file in &mut self.files {
             // Replace a time in the future by the current time. Such a time occurs if the clock was
@@ -241,8 +248,9 @@ impl FileSet {
             (bytes, disk_bytes) = (bytes + file.page_bytes, disk_bytes + file.bytes);
         }
 
+        let mut index_bytes = self.first().map_or(0, |first| index.bytes_from(first.spot));
         let mut removals = 0;
-        while bytes > max_bytes {
+        while bytes + index_bytes > max_bytes {
             let files = self.files.iter().map(|it| (it.from, it.page_bytes, it.bytes, it.written_s));
             let pending = self.pending.iter().map(|it| (it.head.from, it.head.bytes, it.head.bytes, now_s));
             let mut parts = files.chain(pending);
@@ -250,13 +258,20 @@ impl FileSet {
             let (_, oldest_bytes, oldest_disk_bytes, written_s) = oldest;
 
             let is_needed_by_archive = self.retention.lowest().is_some_and(|slot| (slot, 0) < next.spot);
-            if is_needed_by_archive && disk_bytes <= capacity.free_bytes
-                || bytes - oldest_bytes < max_bytes / 2
-            {
+            let used_bytes = disk_bytes + index_bytes;
+            if is_needed_by_archive && used_bytes <= capacity.free_bytes {
                 break;
             }
 
-            let fits = disk_bytes <= disk_share(capacity).min(capacity.free_bytes);
+            // Keep at least half of the budget. One run of the index may be larger than a small
+            // budget, so the index may account for only half of that.
+            let later_index_bytes = index.bytes_from(next.spot);
+            let remaining_bytes = bytes - oldest_bytes + later_index_bytes;
+            if remaining_bytes < max_bytes / 2 || bytes - oldest_bytes < max_bytes / 4 {
+                break;
+            }
+
+            let fits = used_bytes <= disk_share(capacity).min(capacity.free_bytes);
             let is_needed_by_list = self.listed.is_some_and(|revision| revision < next.revision);
             if is_needed_by_list && fits {
                 break;
@@ -271,7 +286,7 @@ impl FileSet {
                 // Keep at least `max_bytes`. Segments grow with the history, and retention by age
                 // can make the history much larger than `max_bytes`. Dropping one such segment
                 // could leave too little.
-                let is_needed = bytes - oldest_bytes < max_bytes;
+                let is_needed = remaining_bytes < max_bytes;
                 if fits && (is_young || is_needed || removals >= MAX_REMOVALS) {
                     break;
                 }
@@ -281,7 +296,7 @@ impl FileSet {
                     warn!(
                         kept_s = now_s - written_s,
                         wanted_s = min_age_s,
-                        bytes = disk_bytes,
+                        bytes = used_bytes,
                         "its history has reached an eighth of its disk, or the size of the free space: forgets revisions \
                          early, so lists and watches may fail as \"compacted\"; give it a larger disk"
                     );
@@ -306,6 +321,7 @@ impl FileSet {
             }
 
             (bytes, disk_bytes) = (bytes - oldest_bytes, disk_bytes - oldest_disk_bytes);
+            index_bytes = later_index_bytes;
             self.times_us.0 = next.time_us;
         }
         bytes

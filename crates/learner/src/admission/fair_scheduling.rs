@@ -41,9 +41,9 @@ use crate::timer::{Out, Timer};
 pub(super) const SMALL_READ_BYTES: u64 = 4 << 10;
 /// Bytes that a record or an event takes in a reply, in addition to its key and values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
-/// A step serves no more jobs once it has done this many bytes of work on range queries and
-/// watches, unless the queued jobs take too much memory.
-const MAX_STEP_BYTES: u64 = 4 << 20;
+/// A step serves no more jobs once it has done this many bytes of work on reads and watches, unless
+/// the queued jobs take too much memory. That much work takes up to about 10 ms.
+pub(crate) const MAX_STEP_BYTES: u64 = 4 << 20;
 /// Each key that a range query counts adds `KEY_BYTES` to the step's work, up to this many keys per
 /// page. A higher count came from an index, so those keys weren't scanned.
 const MAX_COUNTED_KEYS: u64 = 10_000;
@@ -104,7 +104,7 @@ pub(super) struct Scheduler {
     /// Whether work is charged and jobs take turns. True if `has_tenants`. Otherwise true only from
     /// a step that exceeds `MAX_STEP_BYTES` until `queue` is empty again.
     is_active: bool,
-    /// Bytes of work on range queries and watches in this step.
+    /// Bytes of work on reads and watches in this step.
     step_bytes: u64,
     /// The sum of `step_bytes` over the earlier steps since `queue` was last empty. While it
     /// exceeds `MAX_STEP_BYTES`, the learner reports the queued queries to their clients.
@@ -193,7 +193,7 @@ impl Scheduler {
         self.callers.get(&client).copied().unwrap_or(CallerId::Several)
     }
 
-    fn flow_of(&self, client: ClientId) -> Flow {
+    pub(super) fn flow_of(&self, client: ClientId) -> Flow {
         Flow::new(self.caller_of(client), client.into())
     }
 
@@ -312,15 +312,18 @@ impl Scheduler {
         bytes as u64
     }
 
-    /// Charges a history scan over this many revisions. The charge is capped at `max_bytes`,
-    /// because a single scan stops after a bounded amount of work.
-    pub(super) fn charge_history_scan(&mut self, client: ClientId, revisions: u64, max_bytes: u64) {
-        let scan_bytes = revisions.saturating_mul(KEY_BYTES).min(max_bytes);
-        self.charge_work(client, scan_bytes);
-        self.add_step_bytes(scan_bytes);
+    /// Charges the work of finding a result, both to the client's tenant and to this step.
+    pub(super) fn charge_search(&mut self, client: ClientId, search_bytes: u64) {
+        self.charge_work(client, search_bytes);
+        self.add_step_bytes(search_bytes);
     }
 
-    fn add_step_bytes(&mut self, bytes: u64) {
+    pub(super) fn step_bytes(&self) -> u64 {
+        self.step_bytes
+    }
+
+    #[inline]
+    pub(super) fn add_step_bytes(&mut self, bytes: u64) {
         self.step_bytes += bytes;
         self.is_active |= self.step_bytes > MAX_STEP_BYTES;
         self.is_dirty = true;

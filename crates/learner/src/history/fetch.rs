@@ -46,10 +46,8 @@ pub(crate) fn on_history_fetch<S: Storage>(
 
     // A denied fetch is charged like one that is served.
     admission.reserve_reply_memory(from, state.config.tuning.chunk_bytes);
-    if let HistoryRequest::Key { after, .. } = &request {
-        admission.charge_history_scan(from, *after, state);
-    }
 
+    let work_before = history.work_bytes();
     let is_page = matches!(request, HistoryRequest::Page { .. });
     let reply = match refusal {
         Some(refusal) => HistoryReply::Refused(refusal),
@@ -58,6 +56,7 @@ pub(crate) fn on_history_fetch<S: Storage>(
             HistoryReadError::Failed => HistoryReply::Later,
         }),
     };
+    admission.charge_work(from, history.work_bytes() - work_before);
 
     if let HistoryReply::Page(bytes) = &reply {
         page_cursors.extend(PageHeader::read(bytes).map(|header| (from, header.to.spot)));

@@ -23,6 +23,9 @@ const METERED_GROUP: Cap<usize> = Cap::size(32, 1..=3);
 /// The cost that fair scheduling charges for a get, not counting its reply. Costs are measured in
 /// bytes. A get costs less than other requests, because many gets share one message.
 const GET_BYTES: u64 = CALL_BYTES / 4;
+/// What a get adds to the length of a step with the memory engine, and with the disk engine.
+const MEMORY_LOOKUP_BYTES: u64 = 64;
+const DISK_LOOKUP_BYTES: u64 = 1 << 10;
 
 /// Borrows what is needed to answer gets.
 pub(crate) struct GetHandler<'a, S: Storage> {
@@ -150,6 +153,9 @@ impl<'a, S: Storage> GetHandler<'a, S> {
 
     fn look_up_admitted(&mut self, client: ClientId, gets: &[Read<'_>]) {
         let (admission, state) = (&mut *self.admission, self.state);
+        let lookup_bytes = if S::IS_SLOW { DISK_LOOKUP_BYTES } else { MEMORY_LOOKUP_BYTES };
+        admission.count_step_work(gets.len() as u64 * lookup_bytes);
+
         let (as_of, retry_ms) = (state.as_of(), state.config.tuning.times.busy_retry_ms);
         let replies = self.outbox.get_replies(client, gets.len());
         let keys: Vec<&[u8]> = gets.iter().map(|get| get.key).collect();

@@ -31,6 +31,9 @@ struct Cursor {
     is_served: bool,
     /// Whether the cursor was created or used since the last tick.
     was_used: bool,
+    /// How many keys of the previous page were changed after the list's revision, if that page was
+    /// read from the history.
+    changed_keys: Option<u16>,
 }
 
 /// The cursors, by their revision and the hash of the remaining key range.
@@ -43,12 +46,19 @@ impl ListCursors {
     pub(super) fn take(&mut self, query: &RangeQuery) -> bool {
         let Some(revision) = query.revision.filter(|_| !self.0.is_empty()) else { return false };
         let cursor = self.0.get_mut(&(revision, wire::hash_of(&query.keys)));
-        cursor.map(|cursor| *cursor = Cursor { is_served: query.limit > 0, was_used: true }).is_some()
+        cursor
+            .map(|cursor| *cursor = Cursor { is_served: query.limit > 0, was_used: true, ..*cursor })
+            .is_some()
+    }
+
+    /// The `changed_keys` that were passed to [`ListCursors::add`] with the page before this query.
+    pub(super) fn changed_keys(&self, query: &RangeQuery) -> Option<u16> {
+        self.0.get(&(query.revision?, wire::hash_of(&query.keys)))?.changed_keys
     }
 
     /// Adds a cursor after a page, if the list continues. Returns false if there are too many
     /// cursors.
-    pub(super) fn add(&mut self, query: &RangeQuery, page: &RangePage) -> bool {
+    pub(super) fn add(&mut self, query: &RangeQuery, page: &RangePage, changed_keys: Option<u16>) -> bool {
         let Some(first) = page.next.clone().filter(|_| page.count < query.limit) else { return true };
         if self.0.len() >= MAX_CURSORS {
             self.0.retain(|_, cursor| !cursor.is_served);
@@ -57,7 +67,10 @@ impl ListCursors {
             }
         }
         let rest = KeyRange { first, end: query.keys.end.clone() };
-        self.0.insert((page.revision, wire::hash_of(&rest)), Cursor { is_served: false, was_used: true });
+        self.0.insert(
+            (page.revision, wire::hash_of(&rest)),
+            Cursor { is_served: false, was_used: true, changed_keys },
+        );
         true
     }
 

@@ -20,20 +20,38 @@ use crate::state::State;
 /// One request may read this many times `chunk_bytes` from the history and its index.
 const UNDO_CHUNKS: Cap<u64> = Cap::size(4, 2..=8);
 
+/// Every page may cover at least this many changed keys.
+const MIN_CHANGED_KEYS: usize = 32;
+
+/// A page of a range at an older revision.
+pub(super) struct OlderPage {
+    pub(super) page: RangePage,
+    /// How many of the keys that the page covers were changed after that revision.
+    pub(super) changed_keys: u16,
+}
+
 /// The first page of a range at an older revision. Returns `None` if this request has used up its
 /// budget on building the history's index. The client must then repeat the request.
+///
+/// `previous_changed_keys` comes from the list's previous page, if there is one.
 pub(super) fn read_older_page<S: Storage>(
     query: &RangeQuery,
     revision: Revision,
+    previous_changed_keys: Option<u16>,
     history: &History,
     state: &State<S>,
-) -> Result<Option<RangePage>, HistoryReadError> {
+) -> Result<Option<OlderPage>, HistoryReadError> {
+    // The changed keys are looked up before the end of the page is known, and the next page looks
+    // up the surplus again. So take at most twice as many as the previous page has used. The cost
+    // of a whole list is then proportional to its changed keys, however many pages it has.
+    let max_keys = previous_changed_keys.map_or(usize::MAX, |keys| 2 * usize::from(keys) + MIN_CHANGED_KEYS);
     let chunk_bytes = state.config.tuning.chunk_bytes;
     let request = UndoRequest {
         keys: &query.keys,
         revision: unchanged_until(history, &query.keys, revision, state),
         want: query.want,
         limit: query.limit,
+        max_keys,
         max_bytes: UNDO_CHUNKS.get() * chunk_bytes,
     };
     let Some(ChangedKeys { records, next }) = history.index().undo(request)? else { return Ok(None) };
@@ -45,7 +63,10 @@ pub(super) fn read_older_page<S: Storage>(
     if query.want == QueryKind::Records {
         replace_placeholders(&mut page, &records, history)?;
     }
-    Ok(Some(RangePage { next: page.next.or(next), ..page }))
+
+    let used = records.keys().take_while(|key| page.next.as_ref().is_none_or(|next| *key < next)).count();
+    let changed_keys = u16::try_from(used).unwrap_or(u16::MAX);
+    Ok(Some(OlderPage { page: RangePage { next: page.next.or(next), ..page }, changed_keys }))
 }
 
 /// Converts the old records for `build_page`. Each value that is on disk is replaced by zeros of

@@ -18,6 +18,7 @@ use std::hash::{Hash, Hasher};
 use std::num::NonZeroU64;
 
 use synod_protocol::command::KeyMetadata;
+use synod_protocol::fair_scheduling::CALL_BYTES;
 use synod_protocol::message::{
     Consistency, KeyRange, LeaseInfo, QueryKind, QueryResult, RangePage, RangeQuery,
 };
@@ -33,10 +34,10 @@ use super::list_cursors::ListCursors;
 use super::older_page::read_older_page;
 use super::page::{Keys, MAX_PAGE_KEYS, OldRecords, PageBuilder, build_page};
 use super::quorum_read::QuorumReads;
-use crate::admission::{Admission, Request};
-use crate::history::{defer_miss, read_error_result};
+use crate::admission::{Admission, Rejection, Request};
+use crate::history::{LocalHistory, defer_miss, read_error_result};
 use crate::lease_expiry::LeaseExpiry;
-use crate::query::{busy, send_result, truncate_bounds};
+use crate::query::{busy, report_progress, send_result, truncate_bounds};
 use crate::replication::Demand;
 use crate::state::State;
 use crate::timer::{Out, Timer};
@@ -46,6 +47,8 @@ const MAX_SNAPSHOTS: Cap<usize> = Cap::size(16, 1..=3);
 /// Maximum number of *spare* snapshots, which may be evicted. A snapshot is spare if no list has
 /// requested a further page from it yet, or if all its lists have ended.
 const MAX_SPARE_SNAPSHOTS: usize = 4;
+/// The cost of finding the start of a range with the disk engine, expressed as bytes read.
+const DISK_SEEK_BYTES: u64 = 16 << 10;
 
 /// The keys as they were at a revision.
 #[derive(Clone)]
@@ -63,7 +66,7 @@ struct RangeSnapshot<S: Storage> {
 /// The other subsystems that a range query borrows.
 pub(crate) struct QueryContext<'a, S: Storage> {
     pub(crate) admission: &'a mut Admission,
-    pub(crate) history: &'a History,
+    pub(crate) history: &'a LocalHistory,
     pub(crate) lease_expiry: &'a LeaseExpiry,
     pub(crate) state: &'a State<S>,
 }
@@ -118,7 +121,12 @@ impl<S: Storage> RangeQueries<S> {
         effects: &mut Out,
     ) {
         let selection = admission.hints().take_selection(client, query.id);
+        admission.count_step_work(CALL_BYTES);
         if let Err(rejection) = admission.admit(client, Request::RangeQuery(query), state) {
+            // The memory for replies is freed as the earlier replies are sent.
+            if matches!(rejection, Rejection::Throttled { .. }) {
+                report_progress(client, query.id, effects);
+            }
             return send_result(client, query.id, rejection.into_result(state), state, effects);
         }
 
@@ -161,19 +169,21 @@ impl<S: Storage> RangeQueries<S> {
                 list_lease_keys(query, lease, selection.map_or(Detail::Metadata, |it| it.detail), state)
             }
             QueryKind::Records | QueryKind::Keys | QueryKind::Count => {
-                if let Some(revision) = query.revision
-                    && self.snapshots.iter().all(|snapshot| snapshot.revision != revision)
-                    && !history.index().covers(revision)
-                {
-                    admission.charge_history_scan(client, revision, state);
-                }
+                let work_before = history.work_bytes();
                 let result = self.read_page(query, history, state, effects);
+                let history_bytes = history.work_bytes() - work_before;
+                admission.charge_work(client, history_bytes + storage_cost_bytes(query, &result, state));
+
                 if matches!(&result, QueryResult::Part(page) if page.revision < history.compacted()) {
                     effects.send_control(client, Control::Compacted(history.compacted()));
                 }
                 defer_miss(result, query.revision.unwrap_or_default(), client, history, state, effects)
             }
         };
+
+        if history.is_filling() && !result.is_progress() {
+            report_progress(client, query.id, effects);
+        }
 
         admission.charge_result(client, &result);
         if let (Some(selection), QueryResult::Part(page)) = (selection, &mut result) {
@@ -202,6 +212,7 @@ impl<S: Storage> RangeQueries<S> {
             return read_error_result(HistoryReadError::Forgotten, history, state);
         }
 
+        let mut changed_keys = None;
         let kept = self.snapshots.iter().position(|snapshot| snapshot.revision == revision);
         let page = if let Some(mut snapshot) = kept.and_then(|index| self.snapshots.remove(index)) {
             snapshot.was_used = true;
@@ -218,8 +229,11 @@ impl<S: Storage> RangeQueries<S> {
             }
             page
         } else {
-            match read_older_page(query, revision, history, state) {
-                Ok(Some(page)) => page,
+            match read_older_page(query, revision, self.cursors.changed_keys(query), history, state) {
+                Ok(Some(older)) => {
+                    changed_keys = Some(older.changed_keys);
+                    older.page
+                }
                 Ok(None) => return QueryResult::RETRY_AT_ONCE,
                 Err(error) => return read_error_result(error, history, state),
             }
@@ -228,7 +242,7 @@ impl<S: Storage> RangeQueries<S> {
         if page.next.is_some() {
             self.ensure_timer(tuning.snapshot_keep_ms, effects);
         }
-        if self.cursors.add(query, &page) { QueryResult::Part(page) } else { busy(state) }
+        if self.cursors.add(query, &page, changed_keys) { QueryResult::Part(page) } else { busy(state) }
     }
 
     /// Keeps a snapshot of the current keys for a new list. If there are too many snapshots, a
@@ -282,6 +296,16 @@ impl<S: Storage> RangeQueries<S> {
 
     pub(crate) fn on_disconnect(&mut self, client: ClientId) {
         self.gateways.deregister(client);
+    }
+}
+
+/// The work that the storage engine has done for a result, beyond what its size shows.
+fn storage_cost_bytes<S: Storage>(query: &RangeQuery, result: &QueryResult, state: &State<S>) -> u64 {
+    match result {
+        // The scan has spent its whole budget on deleted keys.
+        QueryResult::Part(RangePage { count: 0, next: Some(_), .. }) => state.config.tuning.chunk_bytes,
+        QueryResult::Part(_) if S::IS_SLOW && query.limit > 0 && !query.keys.is_empty() => DISK_SEEK_BYTES,
+        _ => 0,
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::Mutex;
 
-use synod_protocol::command::BatchHeader;
+use synod_protocol::command::{BatchHeader, BatchVersion};
 use synod_protocol::message::{KeyRange, QueryResult, RangeQuery, WatchCursor, WatchEvent, WatchRequest};
 use synod_protocol::{BackfillNote, HistoryExtent, Revision};
 use synod_store::history::{

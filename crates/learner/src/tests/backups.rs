@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use synod_protocol::Revision;
-use synod_protocol::command::BatchHeader;
+use synod_protocol::command::{BatchHeader, BatchVersion};
 use synod_protocol::message::{
     HistoryReply, HistoryRequest, KeyRange, QueryReply, QueryResult, SnapshotChunk, SnapshotFetch,
     WatchCursor, WatchRequest,

@@ -1,7 +1,9 @@
 //! S7: streams, gaps, catch-up, peers.
 
-use super::*;
+use synod_protocol::command::BatchVersion;
 use synod_protocol::message::{Fetch, Status};
+
+use super::*;
 
 fn fetch(first: u64, last: u64) -> Fetch {
     Fetch { first: Slot(first), last: Slot(last) }

@@ -52,10 +52,7 @@ impl History {
     }
 
     fn page_before(&self, end: EntryOffset, floor: Revision) -> Result<Page, HistoryReadError> {
-        let last = SeekTarget::At(match end {
-            (slot, 0) => (slot.previous(), u64::MAX),
-            (slot, entry) => (slot, entry - 1),
-        });
+        let last = SeekTarget::just_before(end);
         if last.is_at_or_after(self.end_position()) || self.holes.deferred_page(last).is_some() {
             return Err(HistoryReadError::Failed);
         }

@@ -165,6 +165,12 @@ impl History {
         self.holes.open.iter().any(|hole| hole.from.revision > after && overlaps(&hole.keys, keys))
     }
 
+    /// How far the oldest hole has been filled. `None` if no deletes are pending.
+    #[doc(hidden)]
+    pub fn hole_progress(&self) -> Option<EntryOffset> {
+        self.holes.open.front().map(|hole| hole.filling.to.spot)
+    }
+
     /// The bytes of later changes that wait in memory until the holes before them are filled.
     #[inline]
     pub fn deferred_bytes(&self) -> u64 {

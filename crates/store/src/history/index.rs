@@ -9,32 +9,40 @@
 //! The index can always be rebuilt from the pages, so it may have *gaps*: pages without a run. Gaps
 //! arise after a restart, when older pages are copied from another learner, and when a run can't be
 //! read. They also arise when writes arrive faster than [`Pacer`] allows, or too many runs wait to
-//! be written to disk. A reader fills the gaps that it encounters, a limited amount per request,
-//! and all later readers benefit.
+//! be written to disk. A learner fills the gaps in the background after it starts. A reader also
+//! fills the gaps that it encounters, a limited amount per request, and all later readers benefit.
 
+mod block;
 mod changes;
+mod cursor;
 mod entry;
+mod filter;
 mod run;
 mod values;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use synod_protocol::Revision;
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
+use synod_protocol::{Revision, Slot};
 
 use super::holes::overlaps;
 use super::{EntryOffset, History, HistoryReadError, HistoryStore, Page, PageHeader, SeekTarget};
-pub(super) use entry::RawEntry;
+pub(super) use cursor::{Cursor, MergingCursor};
+pub(super) use entry::IndexedChange;
 pub use entry::ValueLocation;
-pub(super) use run::{Cursor, Run};
+pub(super) use run::Run;
 pub use values::ValueReader;
 
-/// The number of runs that one merge combines.
+/// This many adjacent runs of the same tier are merged.
 const FAN_IN: Cap<usize> = Cap::size(8, 2..=4);
-/// A run of this many bytes isn't merged again, so that no merge takes long.
-const FULL_RUN_BYTES: Cap<u64> = Cap::size(256 << 10, 200..=3_000);
+/// A run of this many bytes is *full*. It isn't merged again, so that no merge takes long. Runs
+/// should still be large, because each run stores a key once, and costs a reader one lookup.
+const FULL_RUN_BYTES: Cap<u64> = Cap::size(2 << 20, 200..=3_000);
+/// A run with this many changes is full too.
+const FULL_RUN_CHANGES: Cap<u64> = Cap::size(64_000, 10..=200);
 /// When the runs in memory exceed this many bytes, the oldest are moved to the history store.
 const RESIDENT_BYTES: Cap<u64> = Cap::size(4 << 20, 0..=4_000);
 /// A watch that starts within this many of the newest pages scans them, which is as quick as using
@@ -42,6 +50,10 @@ const RESIDENT_BYTES: Cap<u64> = Cap::size(4 << 20, 0..=4_000);
 const RECENT_PAGES: Cap<usize> = Cap::size(32, 0..=32);
 /// The cost of indexing or reporting one change, expressed as bytes read.
 const CHANGE_COST_BYTES: u64 = 256;
+/// The cost of moving one change in a merge, expressed as bytes read.
+const MERGE_COST_BYTES: u64 = 48;
+/// The fixed cost of one read from disk, expressed as bytes.
+const READ_COST_BYTES: u64 = 4 << 10;
 /// A request may always read this many bytes to fill a gap, even if its own limit is lower. Making
 /// the client repeat the request would cost more.
 const MIN_SLICE_BYTES: Cap<u64> = Cap::size(64 << 10, 0..=3_000);
@@ -138,8 +150,8 @@ impl Index {
             && !store.is_index_backlogged()
             && state.pacer.admit(&page.head)
         {
-            let changes = state.add(SeekTarget::At(page.head.from.spot), page, Some(store));
-            state.pacer.charge(&page.head, changes);
+            let added = state.add(SeekTarget::At(page.head.from.spot), page, Some(store));
+            state.pacer.charge(&page.head, added.changes);
         }
     }
 
@@ -179,9 +191,8 @@ impl IndexState {
         self.runs.insert(place, Arc::new(run));
     }
 
-    /// Indexes the page that contains `start`, which must be in a gap of the index. Returns the
-    /// number of indexed changes.
-    fn add(&mut self, start: SeekTarget, page: &Page, store: Option<&dyn HistoryStore>) -> u64 {
+    /// Indexes the page that contains `start`, which must be in a gap of the index.
+    fn add(&mut self, start: SeekTarget, page: &Page, store: Option<&dyn HistoryStore>) -> Added {
         // Index only the part of the page that is within the gap. A page that was copied from
         // another learner may overlap existing runs, because each learner has its own page
         // boundaries.
@@ -193,13 +204,14 @@ impl IndexState {
         let to = gap_to.filter(|gap| gap.spot < to.spot).unwrap_or(to);
 
         let run = Run::of_page(page, from, to);
-        let changes = run.changes;
+        let mut added = Added { changes: run.changes, merged_changes: 0 };
         self.insert(place, run);
 
-        while let Some(first) = self.mergeable_around(place) {
-            let parts = Vec::from_iter((0..FAN_IN.get()).map(|_| self.remove(first)));
-            self.insert(first, Run::merge(&parts));
-            place = first;
+        while let Some(places) = self.mergeable_around(place) {
+            place = places.start;
+            let merged = cursor::merge(&Vec::from_iter(places.map(|_| self.remove(place))));
+            added.merged_changes += merged.changes;
+            self.insert(place, merged);
         }
 
         // Move the oldest runs in memory to the store.
@@ -209,24 +221,62 @@ impl IndexState {
             self.remove(oldest);
             self.insert(oldest, spilled);
         }
-        changes
+        added
     }
 
-    /// Looks for `FAN_IN` small, adjacent runs that include the run at `place`. Returns the index
-    /// of the first of them.
-    fn mergeable_around(&self, place: usize) -> Option<usize> {
+    /// Looks for runs that should be merged with the run at `place`: `FAN_IN` runs of its tier, or
+    /// enough runs of any tier to make a full run.
+    fn mergeable_around(&self, place: usize) -> Option<Range<usize>> {
         let tier = self.runs[place].tier;
-        let is_small = |run: &Run| run.is_resident() && run.tier <= tier && run.bytes < FULL_RUN_BYTES.get();
-        let joins_next = |place: &usize| {
-            let run = &self.runs[*place];
+        let peers = self.adjacent(place, FAN_IN.get(), |run| run.tier <= tier);
+        if peers.len() == FAN_IN.get() {
+            return Some(peers);
+        }
+
+        let all = self.adjacent(place, usize::MAX, |_| true);
+        (all.len() > 1 && self.are_enough(all.clone())).then_some(all)
+    }
+
+    /// Collects up to `max_runs` adjacent runs around `place` that may be merged, and that satisfy
+    /// `is_wanted`. Stops early if they are enough for a full run.
+    fn adjacent(&self, place: usize, max_runs: usize, is_wanted: impl Fn(&Run) -> bool) -> Range<usize> {
+        let may_merge = |run: &Run| {
+            let is_full = run.bytes >= FULL_RUN_BYTES.get() || run.changes >= FULL_RUN_CHANGES.get();
+            run.is_resident() && !is_full && is_wanted(run)
+        };
+        let joins_next = |place: usize| {
+            let run = &self.runs[place];
             let next = self.runs.get(place + 1).filter(|next| next.from.spot == run.to.spot);
-            is_small(run) && next.is_some_and(|next| is_small(next))
+            may_merge(run) && next.is_some_and(|next| may_merge(next))
         };
 
-        let others = FAN_IN.get() - 1;
-        let first = place - (0..place).rev().take(others).take_while(joins_next).count();
-        (first..first + others).all(|place| joins_next(&place)).then_some(first)
+        let mut places = place..place + 1;
+        while places.len() < max_runs && !self.are_enough(places.clone()) {
+            if places.start > 0 && joins_next(places.start - 1) {
+                places.start -= 1;
+            } else if joins_next(places.end - 1) {
+                places.end += 1;
+            } else {
+                break;
+            }
+        }
+        places
     }
+
+    /// Whether these runs are enough for a full run. They need more than `FULL_RUN_BYTES`, because
+    /// a merge shrinks them. Without that margin, the result would be merged again with every page.
+    fn are_enough(&self, places: Range<usize>) -> bool {
+        let runs = || self.runs.range(places.clone());
+        runs().map(|run| run.bytes).sum::<u64>() >= FULL_RUN_BYTES.get() / 2 * 3
+            || runs().map(|run| run.changes).sum::<u64>() >= FULL_RUN_CHANGES.get()
+    }
+}
+
+/// The work of indexing one page.
+struct Added {
+    changes: u64,
+    /// The total number of changes in the merges that followed.
+    merged_changes: u64,
 }
 
 /// Reads a history through its index.
@@ -287,7 +337,6 @@ impl<'a> IndexReader<'a> {
         max_bytes: u64,
     ) -> Result<Coverage, HistoryReadError> {
         let history = self.history;
-        let store = history.store.as_deref();
         let mut state = history.index.lock();
 
         let mut start = SeekTarget::After(after);
@@ -308,12 +357,7 @@ impl<'a> IndexReader<'a> {
                 gap_after = Some(Revision(reached.0.saturating_sub(1)).max(after));
                 break;
             } else {
-                let is_on_disk = !start.is_at_or_after(history.first_in_memory());
-                if is_on_disk && store.is_some_and(HistoryStore::is_index_backlogged) {
-                    return Err(HistoryReadError::Failed);
-                }
-                let page = history.stored_page(start)?;
-                bytes += page.head.bytes + CHANGE_COST_BYTES * state.add(start, &page, store);
+                bytes += self.index_page(&mut state, start)?;
             }
         }
 
@@ -321,6 +365,43 @@ impl<'a> IndexReader<'a> {
         let before_gap = later.take_while(|run| gap_after.is_none_or(|last| run.from.revision <= last));
         let runs = before_gap.filter(|run| run.may_contain(keys)).cloned().collect();
         Ok(Coverage { runs, gap_after })
+    }
+
+    /// Indexes the page that contains `start`, which must be in a gap. Returns the cost in bytes.
+    fn index_page(self, state: &mut IndexState, start: SeekTarget) -> Result<u64, HistoryReadError> {
+        let store = self.history.store.as_deref();
+        let is_on_disk = !start.is_at_or_after(self.history.first_in_memory());
+        if is_on_disk && store.is_some_and(HistoryStore::is_index_backlogged) {
+            return Err(HistoryReadError::Failed);
+        }
+
+        let page = self.history.stored_page(start)?;
+        let added = state.add(start, &page, store);
+        let cost_bytes = CHANGE_COST_BYTES * added.changes + MERGE_COST_BYTES * added.merged_changes;
+        self.history.work.add(cost_bytes);
+        Ok(page.head.bytes + cost_bytes)
+    }
+
+    /// Fills the gaps in the slots up to `last`, for about `max_bytes` of work. Returns whether no
+    /// such gap is left. The newest gaps are filled first, because most readers need only those.
+    /// Compacted changes are left out.
+    pub fn fill_gaps(self, last: Slot, max_bytes: u64) -> Result<bool, HistoryReadError> {
+        let history = self.history;
+        let first = history.first_retained();
+        let mut state = history.index.lock();
+
+        let mut end = history.stored_end().spot.min((last.next(), 0));
+        let mut bytes = 0;
+        while end > first {
+            let start = SeekTarget::just_before(end);
+            match state.run_at(start) {
+                Some(run) if run.from.revision < history.compacted() => break,
+                Some(run) => end = run.from.spot,
+                None if bytes > max_bytes => return Ok(false),
+                None => bytes += self.index_page(&mut state, start)?,
+            }
+        }
+        Ok(true)
     }
 
     /// Drops all runs on disk, after one of them couldn't be read. Later requests rebuild them.

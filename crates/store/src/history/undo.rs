@@ -8,8 +8,7 @@
 //! wins. A request does bounded work and leaves no state behind: the client continues by
 //! pagination. Values are read separately, once the caller knows which of them fit into its reply.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -19,11 +18,13 @@ use synod_protocol::command::Record;
 use synod_protocol::message::{KeyRange, QueryKind};
 use synod_protocol::metamorphic::Cap;
 
-use super::index::{Coverage, Cursor, IndexReader, RawEntry, Run, ValueLocation};
+use super::index::{Coverage, Cursor, IndexReader, IndexedChange, MergingCursor, Run, ValueLocation};
 use super::{History, HistoryEntry, HistoryReadError, SeekTarget};
 
 /// The maximum number of keys in one result.
 const MAX_PAGE_KEYS: Cap<usize> = Cap::size(2_000, 1..=4);
+/// The cost of one key in a result, expressed as bytes read.
+const RECORD_COST_BYTES: u64 = 256;
 /// If the changes since a revision fill at most this many pages, those pages are scanned without
 /// the index.
 const SCANNED_PAGES: Cap<usize> = Cap::size(2, 0..=3);
@@ -42,6 +43,8 @@ pub struct UndoRequest<'a> {
     pub want: QueryKind,
     /// The result may end once it has this many keys that existed at the revision.
     pub limit: u64,
+    /// The result may also end once it has this many keys, whether or not they existed.
+    pub max_keys: usize,
     /// The approximate limit on the bytes read.
     pub max_bytes: u64,
 }
@@ -112,51 +115,40 @@ impl IndexReader<'_> {
         request: UndoRequest<'_>,
         runs: &[Arc<Run>],
     ) -> Result<ChangedKeys, HistoryReadError> {
-        let UndoRequest { keys, revision, want, limit, max_bytes } = request;
-        let is_wanted = |entry: RawEntry<'_>| {
-            entry.revision() > revision && (want != QueryKind::Count || !entry.is_update())
+        let UndoRequest { keys, revision, want, limit, max_keys, max_bytes } = request;
+        let max_keys = max_keys.min(MAX_PAGE_KEYS.get());
+        let is_wanted = |change: &IndexedChange| {
+            change.revision > revision && (want != QueryKind::Count || !change.is_update())
         };
 
-        // Among equal keys, the heap yields the oldest run first.
-        let mut cursors = Vec::new();
-        let mut heap = BinaryHeap::new();
-        for run in runs {
-            let cursor = Cursor::new(self, run, &keys.first)?;
-            if let Some(key) = cursor.key_in(keys) {
-                heap.push(Reverse((key, cursors.len())));
-                cursors.push(cursor);
-            }
-        }
-
+        let mut merging = MergingCursor::new(Some(self), runs, keys)?;
         let mut records: Vec<(Bytes, Option<OldRecord>)> = Vec::new();
         let mut existing = 0;
         let mut bytes = 0;
         let mut next = None;
-        while let Some(Reverse((key, place))) = heap.pop() {
-            let cursor = &mut cursors[place];
-            let read_before = cursor.read_bytes;
+        let mut key = Vec::new();
+        while let Some(cursor) = merging.current() {
+            key.clear();
+            key.extend_from_slice(cursor.key());
             if records.last().is_some_and(|(last, _)| *last == key) {
-                cursor.skip_key(&key)?;
+                bytes += merging.step(|cursor| cursor.skip_key(&key))?;
             } else {
-                if let Some(entry) = cursor.entry_in(keys).filter(|entry| is_wanted(*entry)) {
-                    let record = record_before(entry);
-                    existing += u64::from(record.is_some());
-                    records.push((key.clone(), record));
+                let first = cursor.changes().find(is_wanted);
+                if let Some(change) = first {
+                    existing += u64::from(change.before.is_some());
+                    records.push((Bytes::copy_from_slice(&key), record_before(&change)));
                 }
-                cursor.advance(is_wanted)?;
+                bytes += merging.step(Cursor::advance)?;
             }
-            bytes += cursor.read_bytes - read_before;
-            heap.extend(cursor.key_in(keys).map(|key| Reverse((key, place))));
 
-            let is_full = existing >= limit || records.len() == MAX_PAGE_KEYS.get() || bytes > max_bytes;
-            if is_full
-                && let Some(Reverse((later, _))) = heap.peek()
-                && *later != key
-            {
-                next = Some(Bytes::copy_from_slice(later));
+            let is_full = existing >= limit || records.len() >= max_keys || bytes > max_bytes;
+            if is_full && let Some(later) = merging.current().filter(|later| later.key() != key) {
+                next = Some(Bytes::copy_from_slice(later.key()));
                 break;
             }
         }
+
+        self.history.work.add(records.len() as u64 * RECORD_COST_BYTES);
         Ok(ChangedKeys { records: records.into_iter().collect(), next })
     }
 
@@ -202,8 +194,7 @@ impl IndexReader<'_> {
     }
 }
 
-fn record_before(entry: RawEntry<'_>) -> Option<OldRecord> {
-    let change = entry.decode();
+fn record_before(change: &IndexedChange) -> Option<OldRecord> {
     change.before.map(|before| OldRecord {
         record: Record { stamp: before.metadata, value: Bytes::new(), lease: change.leases[0] },
         location: Some(before.value),
@@ -237,7 +228,17 @@ impl UndoScans {
         slice_bytes: u64,
     ) -> Result<Option<UndoRecords>, HistoryReadError> {
         let want = QueryKind::Records;
-        read_records(history, UndoRequest { keys, revision, want, limit: u64::MAX, max_bytes: slice_bytes })
+        read_records(
+            history,
+            UndoRequest {
+                keys,
+                revision,
+                want,
+                limit: u64::MAX,
+                max_keys: usize::MAX,
+                max_bytes: slice_bytes,
+            },
+        )
     }
 
     /// Like [`UndoScans::undo`], but the values in the records may be empty. Counts and lists of
@@ -250,7 +251,17 @@ impl UndoScans {
         slice_bytes: u64,
     ) -> Result<Option<UndoRecords>, HistoryReadError> {
         let want = QueryKind::Keys;
-        read_records(history, UndoRequest { keys, revision, want, limit: u64::MAX, max_bytes: slice_bytes })
+        read_records(
+            history,
+            UndoRequest {
+                keys,
+                revision,
+                want,
+                limit: u64::MAX,
+                max_keys: usize::MAX,
+                max_bytes: slice_bytes,
+            },
+        )
     }
 
     /// Does nothing and returns `false`, because this type caches nothing that could be evicted.

@@ -8,7 +8,7 @@ use synod_protocol::message::{
 use synod_protocol::rights::Actor;
 
 use super::*;
-use crate::session::QueryRequest;
+use crate::session::{QueryOptions, QueryRequest};
 
 /// Takes the watches that were sent, and the ids of the range queries.
 fn sent_queries(harness: &mut Harness) -> (Vec<WatchRequest>, Vec<u64>) {
@@ -270,6 +270,24 @@ fn a_learner_that_scans_its_history_step_by_step_is_kept() {
         harness.advance(ms(10));
     }
     assert!(!harness.hung_up.contains(&first));
+}
+
+#[test]
+fn progress_extends_a_deadline_only_for_a_query_that_allows_it_and_is_awaited() {
+    for (progress_timeout, is_awaited, end_ms) in
+        [(Some(ms(500)), true, 2_500), (Some(ms(500)), false, 500), (None, true, 500)]
+    {
+        let mut harness = Harness::new();
+        let options = QueryOptions { progress_timeout, ..QueryOptions::default() };
+        harness.session.begin_query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), options, ms(500));
+        while harness.session.query_options(1).is_some() {
+            if harness.now <= ms(2_000) {
+                harness.session.on_query_progress(1, harness.now, |_| is_awaited);
+            }
+            harness.advance(ms(100));
+        }
+        assert_eq!(harness.now, ms(end_ms));
+    }
 }
 
 #[test]

@@ -325,3 +325,22 @@ fn d14_d18_lists_and_watches_are_served_while_the_index_cannot_be_written() {
     pair.learner.files.write(1).unwrap();
     assert_eq!(list(), Ok(()));
 }
+
+#[test]
+fn the_index_counts_towards_the_budget_and_the_share_of_the_disk() {
+    let small_disk = Capacity { total_bytes: 4_000_000, free_bytes: 4_000_000 };
+    // In the first case, the changes are too old to be kept beyond the budget. The budget is
+    // exceeded by less than one segment with its index.
+    for (capacity, interval_s, max_bytes) in [(LARGE_DISK, 3_600, BUDGET * 4 / 3), (small_disk, 0, 500_000)] {
+        let mut fixture = Fixture::new("counted-index", capacity);
+        for round in 0..200 {
+            fixture.update(2, round * interval_s);
+            fixture.files.put_index(vec![0; 4_000].into(), fixture.history.end_position().spot);
+        }
+        fixture.update(0, 200 * interval_s);
+
+        let bytes = fixture.disk_bytes();
+        assert!((max_bytes / 2..=max_bytes).contains(&bytes), "{bytes} bytes in a limit of {max_bytes}");
+        assert!(fixture.has(390));
+    }
+}

@@ -9,11 +9,16 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use synod_protocol::Revision;
 use synod_protocol::message::{KeyRange, WatchCursor};
+use synod_protocol::metamorphic::Cap;
 
 use super::entry::{IndexedChange, IndexedRecord};
 use super::{CHANGE_COST_BYTES, Coverage, Cursor, IndexReader, Run, ValueReader};
-use crate::history::{Change, HistoryEntry, HistoryReadError, SeekTarget};
+use crate::history::{Change, EntryOffset, HistoryEntry, HistoryReadError, SeekTarget};
 use crate::storage::RecordRef;
+
+/// A run is sorted by key, but a watch needs its changes by time. To bound the memory for sorting
+/// them, one pass over a run yields only about this many, which is enough for most replies.
+const PASS_CHANGES: Cap<usize> = Cap::size(12_000, 1..=30);
 
 /// Receives each change with the time of its slot, in microseconds since 1970.
 type Visitor<'a> = dyn FnMut(u64, Change<'_>) -> ControlFlow<()> + 'a;
@@ -73,6 +78,15 @@ impl IndexReader<'_> {
     }
 }
 
+/// The result of one pass over a run.
+struct Pass {
+    /// The earliest changes that were wanted, oldest first.
+    changes: Vec<(Bytes, IndexedChange)>,
+    /// The position at which the next pass must begin. `None` if no changes are left.
+    rest: Option<EntryOffset>,
+    cost_bytes: u64,
+}
+
 /// The progress of one request.
 struct CatchUp<'a> {
     reader: IndexReader<'a>,
@@ -130,33 +144,80 @@ impl CatchUp<'_> {
             return Ok(ControlFlow::Continue(()));
         }
 
-        for (key, change) in self.changes_in(run)? {
-            if self.reach(change.revision).is_break() {
-                return Ok(ControlFlow::Break(()));
+        let mut rest = self.skip_delivered_in(run)?;
+        while let Some(from) = rest {
+            let pass = self.pass(run, from)?;
+            for (key, change) in &pass.changes {
+                if self.reach(change.revision).is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+                if self.deliver(key, change, visit)?.is_break() {
+                    self.end_before_current();
+                    return Ok(ControlFlow::Break(()));
+                }
             }
-            if !self.skip_delivered(change.revision, 1) && self.deliver(&key, &change, visit)?.is_break() {
-                self.end_before_current();
-                return Ok(ControlFlow::Break(()));
-            }
+
+            // Count the pass only after its changes. Otherwise a pass over a large run could use up
+            // `max_bytes`, and each request would repeat it for the sake of one revision.
+            self.bytes += pass.cost_bytes;
+            rest = pass.rest;
         }
         Ok(ControlFlow::Continue(()))
     }
 
-    /// The changes in a run that are within the watched keys and after the cursor's revision,
-    /// oldest first.
-    fn changes_in(&mut self, run: &Run) -> Result<Vec<(Bytes, IndexedChange)>, HistoryReadError> {
-        let mut changes = Vec::new();
-        let mut cursor = Cursor::new(self.reader, run, &self.keys.first)?;
-        while let Some((key, entry)) = cursor.key_in(self.keys).zip(cursor.entry_in(self.keys)) {
-            if entry.revision() > self.after.revision {
-                changes.push((key, entry.decode()));
-            }
-            cursor.advance(|entry| entry.revision() > self.after.revision)?;
+    /// Skips the changes in a run that the client already has, if its cursor is in the middle of a
+    /// revision. Returns the position at which to continue, or `None` if nothing is left.
+    fn skip_delivered_in(&mut self, run: &Run) -> Result<Option<EntryOffset>, HistoryReadError> {
+        let revision = self.after.revision.next();
+        if self.after.more == 0 || run.from.revision > revision {
+            return Ok(Some(run.from.spot));
         }
-        self.bytes += cursor.read_bytes;
+
+        let mut positions = Vec::new();
+        let mut cursor = Cursor::new(Some(self.reader), run, self.keys)?;
+        while !cursor.is_at_end() {
+            let changes = cursor.changes().take_while(|change| change.revision <= revision);
+            positions.extend(changes.filter(|change| change.revision == revision).map(|change| change.at));
+            cursor.advance()?;
+        }
+
+        if self.skip_delivered(revision, positions.len() as u64) {
+            let next = positions.iter().max().map_or(run.from.spot, |(slot, entry)| (*slot, entry + 1));
+            return Ok((run.to.revision > revision).then_some(next));
+        }
+        let delivered = std::mem::take(&mut self.after.more) as usize;
+        Ok(Some(*positions.select_nth_unstable(delivered).1))
+    }
+
+    /// Finds the earliest changes in a run that are within the watched keys, after the cursor's
+    /// revision, and not before the position `from`.
+    fn pass(&self, run: &Run, from: EntryOffset) -> Result<Pass, HistoryReadError> {
+        let max_changes = PASS_CHANGES.get();
+        let mut changes: Vec<(Bytes, IndexedChange)> = Vec::new();
+        let mut rest: Option<EntryOffset> = None;
+        let mut cursor = Cursor::new(Some(self.reader), run, self.keys)?;
+        while !cursor.is_at_end() {
+            let mut key = None;
+            for change in cursor.changes().take_while(|change| rest.is_none_or(|rest| change.at < rest)) {
+                if change.revision > self.after.revision && change.at >= from {
+                    let key = key.get_or_insert_with(|| Bytes::copy_from_slice(cursor.key()));
+                    changes.push((key.clone(), change));
+                }
+            }
+
+            if changes.len() > max_changes + max_changes / 2 {
+                let (_, (_, first_dropped), _) =
+                    changes.select_nth_unstable_by_key(max_changes, |it| it.1.at);
+                rest = Some(first_dropped.at);
+                changes.truncate(max_changes);
+            }
+            cursor.advance()?;
+        }
 
         changes.sort_by_cached_key(|(_, change)| change.at);
-        Ok(changes)
+        let sorting_bytes = CHANGE_COST_BYTES * changes.len() as u64;
+        self.reader.history.work.add(sorting_bytes);
+        Ok(Pass { changes, rest, cost_bytes: cursor.cost_bytes })
     }
 
     fn deliver(

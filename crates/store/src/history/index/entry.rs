@@ -1,25 +1,41 @@
 //! The entries of the history's index. An entry holds everything about one change of a key, except
-//! the old and the new value. For those, it holds their locations in a page of the history.
+//! the key, the old value and the new value. For the values, it holds their locations in a page of
+//! the history.
 //!
-//! An entry is encoded as `[key length][key][length of the numbers][numbers]`. The third field is
-//! one byte. The key length and the numbers are LEB128. Entries never outlive the process, so the
-//! encoding has no version.
+//! The entries of one key are stored together, oldest first, and are delta-encoded: an entry has
+//! only what doesn't follow from the entry before it. In particular, the record that a change
+//! replaces is usually the one that the previous entry wrote. An update takes about 20 bytes.
+//!
+//! Numbers are LEB128. Entries never outlive the process, so the encoding has no version.
 
 use std::num::NonZeroU64;
 
+use bytes::{Buf, BufMut};
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::{LeaseId, Revision, Slot};
 use twox_hash::XxHash3_64;
 
 use crate::history::{Change, EntryOffset, HistoryPosition};
+use crate::storage::RecordRef;
 
 /// A value of at most this many bytes gets a checksum in its entry, so that it can be read and
 /// verified without reading its whole page.
 pub(super) const MAX_CHECKED_BYTES: Cap<u64> = Cap::size(32 << 10, 0..=200);
-/// Flags that show whether a change has a previous record and a new record.
-const BEFORE: u64 = 1;
-const AFTER: u64 = 2;
+
+/// The bits of an entry's first byte.
+mod flag {
+    /// The key had a record before the change.
+    pub(super) const BEFORE: u8 = 1;
+    /// The key has a record after the change.
+    pub(super) const AFTER: u8 = 2;
+    /// The old record is the previous entry's new record, and isn't repeated.
+    pub(super) const CHAINED: u8 = 4;
+    /// The old lease is stored, because it isn't the previous entry's new lease.
+    pub(super) const OLD_LEASE: u8 = 8;
+    /// The new lease is stored, because it isn't the old lease.
+    pub(super) const NEW_LEASE: u8 = 16;
+}
 
 /// The location of a value in the history. Locations sort in the order of the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +49,7 @@ pub struct ValueLocation {
     /// The length of the value.
     pub bytes: usize,
     /// 0 if the value has no checksum.
-    pub(super) checksum: u64,
+    pub(super) checksum: u32,
 }
 
 /// A record without its value.
@@ -43,7 +59,17 @@ pub(crate) struct IndexedRecord {
     pub(crate) value: ValueLocation,
 }
 
-/// A decoded entry, without its key.
+impl IndexedRecord {
+    /// Whether the records are equal, wherever their values are stored.
+    fn equals(&self, other: &IndexedRecord) -> bool {
+        self.metadata == other.metadata
+            && self.value.bytes == other.value.bytes
+            && self.value.checksum == other.value.checksum
+    }
+}
+
+/// A decoded entry.
+#[derive(Clone, Copy)]
 pub(crate) struct IndexedChange {
     pub(crate) revision: Revision,
     pub(crate) at: EntryOffset,
@@ -53,120 +79,157 @@ pub(crate) struct IndexedChange {
     pub(crate) after: Option<IndexedRecord>,
 }
 
-/// An encoded entry.
-#[derive(Clone, Copy)]
-pub(crate) struct RawEntry<'a> {
-    pub(crate) key: &'a [u8],
-    /// The whole encoding.
-    pub(super) bytes: &'a [u8],
-    numbers: &'a [u8],
-}
-
-impl<'a> RawEntry<'a> {
-    /// The entry at the start of `bytes`, which must not be corrupt.
-    pub(super) fn first(bytes: &'a [u8]) -> RawEntry<'a> {
-        let mut rest = bytes;
-        let key_bytes = take_number(&mut rest) as usize;
-        let (key, rest) = rest.split_at(key_bytes);
-        let (numbers, rest) = rest[1..].split_at(usize::from(rest[0]));
-        RawEntry { key, bytes: &bytes[..bytes.len() - rest.len()], numbers }
+impl IndexedChange {
+    /// The entry for `change`, which must have been decoded from the page body `body`. The offsets
+    /// of its values are computed from their addresses.
+    pub(super) fn new(at: HistoryPosition, change: Change<'_>, body: &[u8]) -> IndexedChange {
+        let locate = |RecordRef { stamp, value }: RecordRef<'_>, is_old| IndexedRecord {
+            metadata: stamp,
+            value: ValueLocation {
+                at: at.spot,
+                is_old,
+                offset: value.as_ptr().addr() - body.as_ptr().addr(),
+                bytes: value.len(),
+                checksum: if value.len() as u64 <= MAX_CHECKED_BYTES.get() { checksum(value) } else { 0 },
+            },
+        };
+        IndexedChange {
+            revision: change.revision,
+            at: at.spot,
+            time_us: at.time_us,
+            leases: change.leases,
+            before: change.before.map(|record| locate(record, true)),
+            after: change.after.map(|record| locate(record, false)),
+        }
     }
 
-    pub(super) fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = RawEntry<'a>> {
-        std::iter::from_fn(move || {
-            let entry = (!bytes.is_empty()).then(|| RawEntry::first(bytes))?;
-            bytes = &bytes[entry.bytes.len()..];
-            Some(entry)
-        })
-    }
-
-    /// The entry's first number. For a change, this is the revision. The index also uses this
-    /// encoding to list its blocks of entries (see `run.rs`). There, the number is a block's
-    /// offset.
-    pub(super) fn number(mut self) -> u64 {
-        take_number(&mut self.numbers)
-    }
-
-    pub(crate) fn revision(self) -> Revision {
-        Revision(self.number())
+    /// Stands in for the previous entry of a key's first entry, in a run that begins at `from`.
+    pub(super) fn origin(from: HistoryPosition) -> IndexedChange {
+        let HistoryPosition { spot, revision, time_us } = from;
+        IndexedChange { revision, at: spot, time_us, leases: [None; 2], before: None, after: None }
     }
 
     /// Whether the change overwrites an existing key, rather than creating or deleting a key.
-    pub(crate) fn is_update(mut self) -> bool {
-        take_number(&mut self.numbers);
-        self.number() == BEFORE | AFTER
+    pub(crate) fn is_update(&self) -> bool {
+        self.before.is_some() && self.after.is_some()
     }
 
-    pub(crate) fn decode(mut self) -> IndexedChange {
-        let mut next = || take_number(&mut self.numbers);
-        let revision = Revision(next());
-        let flags = next();
-        let at = (Slot(next()), next());
-        let time_us = next();
-        let leases = [next(), next()].map(|lease| NonZeroU64::new(lease).map(LeaseId));
+    pub(super) fn encode(&self, previous: &IndexedChange, out: &mut Vec<u8>) {
+        let [old_lease, new_lease] = self.leases;
+        let is_chained = matches!((&self.before, &previous.after), (Some(old), Some(new)) if old.equals(new));
+        let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
+        let flags = bit(self.before.is_some(), flag::BEFORE)
+            | bit(self.after.is_some(), flag::AFTER)
+            | bit(is_chained, flag::CHAINED)
+            | bit(old_lease != previous.leases[1], flag::OLD_LEASE)
+            | bit(new_lease != old_lease, flag::NEW_LEASE);
+        out.push(flags);
 
-        let [before, after] = [BEFORE, AFTER].map(|flag| {
-            (flags & flag != 0).then(|| {
-                let [created, modified] = [next(), next()].map(|age| Revision(revision.0.wrapping_sub(age)));
-                IndexedRecord {
-                    metadata: KeyMetadata { created, modified, version: next() },
-                    value: ValueLocation {
-                        at,
-                        is_old: flag == BEFORE,
-                        offset: next() as usize,
-                        bytes: next() as usize,
-                        checksum: next(),
-                    },
-                }
-            })
+        put_number(out, self.revision.0.wrapping_sub(previous.revision.0));
+        put_number(out, self.at.0.0.wrapping_sub(previous.at.0.0));
+        put_number(out, self.at.1);
+        put_number(out, self.time_us.wrapping_sub(previous.time_us));
+        for (bit, lease) in [(flag::OLD_LEASE, old_lease), (flag::NEW_LEASE, new_lease)] {
+            if flags & bit != 0 {
+                put_number(out, lease.map_or(0, |lease| lease.0.get()));
+            }
+        }
+
+        // The new record's metadata isn't stored. As in a page, it follows from the old record.
+        let mut new_end = 0;
+        if let Some(IndexedRecord { value, .. }) = &self.after {
+            put_number(out, value.offset as u64);
+            put_number(out, value.bytes as u64);
+            out.put_u32_le(value.checksum);
+            new_end = value.offset + value.bytes;
+        }
+
+        let Some(IndexedRecord { metadata, value }) = &self.before else { return };
+        // In a page, the old value comes shortly after the new one.
+        put_number(out, value.offset.wrapping_sub(new_end) as u64);
+        if !is_chained {
+            put_number(out, self.revision.0.wrapping_sub(metadata.created.0));
+            put_number(out, self.revision.0.wrapping_sub(metadata.modified.0));
+            put_number(out, metadata.version);
+            put_number(out, value.bytes as u64);
+            out.put_u32_le(value.checksum);
+        }
+    }
+
+    /// Takes the entry that follows `self` from the start of `bytes`, which must not be corrupt.
+    fn decode_next(&self, bytes: &mut &[u8]) -> IndexedChange {
+        let flags = bytes.get_u8();
+        let has = |bit: u8| flags & bit != 0;
+        let revision = Revision(self.revision.0.wrapping_add(take_number(bytes)));
+        let at = (Slot(self.at.0.0.wrapping_add(take_number(bytes))), take_number(bytes));
+        let time_us = self.time_us.wrapping_add(take_number(bytes));
+
+        let mut take_lease = || NonZeroU64::new(take_number(bytes)).map(LeaseId);
+        let old_lease = if has(flag::OLD_LEASE) { take_lease() } else { self.leases[1] };
+        let new_lease = if has(flag::NEW_LEASE) { take_lease() } else { old_lease };
+
+        let new_value = has(flag::AFTER).then(|| ValueLocation {
+            at,
+            is_old: false,
+            offset: take_number(bytes) as usize,
+            bytes: take_number(bytes) as usize,
+            checksum: bytes.get_u32_le(),
         });
-        IndexedChange { revision, at, time_us, leases, before, after }
+
+        let before = has(flag::BEFORE).then(|| {
+            let new_end = new_value.map_or(0, |value| value.offset + value.bytes);
+            let offset = new_end.wrapping_add(take_number(bytes) as usize);
+            if has(flag::CHAINED)
+                && let Some(IndexedRecord { metadata, value }) = self.after
+            {
+                return IndexedRecord {
+                    metadata,
+                    value: ValueLocation { at, is_old: true, offset, ..value },
+                };
+            }
+            IndexedRecord {
+                metadata: KeyMetadata {
+                    created: Revision(revision.0.wrapping_sub(take_number(bytes))),
+                    modified: Revision(revision.0.wrapping_sub(take_number(bytes))),
+                    version: take_number(bytes),
+                },
+                value: ValueLocation {
+                    at,
+                    is_old: true,
+                    offset,
+                    bytes: take_number(bytes) as usize,
+                    checksum: bytes.get_u32_le(),
+                },
+            }
+        });
+
+        let metadata = KeyMetadata {
+            created: before.map_or(revision, |old| old.metadata.created),
+            modified: revision,
+            version: before.map_or(1, |old| old.metadata.version + 1),
+        };
+        let after = new_value.map(|value| IndexedRecord { metadata, value });
+        IndexedChange { revision, at, time_us, leases: [old_lease, new_lease], before, after }
     }
 }
 
-/// Appends the entry for `change` to `out`. The change must borrow its values from the page body
-/// `body`, because their offsets are computed from their addresses.
-pub(super) fn put_change(out: &mut Vec<u8>, at: HistoryPosition, change: Change<'_>, body: &[u8]) {
-    let Change { revision, key, before, after, leases } = change;
-    let flags = before.map_or(0, |_| BEFORE) | after.map_or(0, |_| AFTER);
-    let [old_lease, new_lease] = leases.map(|lease| lease.map_or(0, |lease| lease.0.get()));
-    let common = [revision.0, flags, at.spot.0.0, at.spot.1, at.time_us, old_lease, new_lease];
-
-    let records = before.into_iter().chain(after).flat_map(|record| {
-        let KeyMetadata { created, modified, version } = record.stamp;
-        let offset = (record.value.as_ptr().addr() - body.as_ptr().addr()) as u64;
-        let bytes = record.value.len() as u64;
-        let checksum = if bytes <= MAX_CHECKED_BYTES.get() { checksum(record.value) } else { 0 };
-        [
-            revision.0.wrapping_sub(created.0),
-            revision.0.wrapping_sub(modified.0),
-            version,
-            offset,
-            bytes,
-            checksum,
-        ]
-    });
-    put_entry(out, key, common.into_iter().chain(records));
+/// Decodes the entries of one key, in a run that begins at `from`.
+pub(super) fn decode_all(from: HistoryPosition, mut bytes: &[u8]) -> impl Iterator<Item = IndexedChange> {
+    let mut change = IndexedChange::origin(from);
+    std::iter::from_fn(move || {
+        if bytes.is_empty() {
+            return None;
+        }
+        change = change.decode_next(&mut bytes);
+        Some(change)
+    })
 }
 
-/// Appends an entry. It may have at most 25 numbers, so that their encoded length (up to 10 bytes
-/// each) fits in one byte.
-pub(super) fn put_entry(out: &mut Vec<u8>, key: &[u8], numbers: impl Iterator<Item = u64>) {
-    put_number(out, key.len() as u64);
-    out.extend_from_slice(key);
-    out.push(0);
-
-    let start = out.len();
-    numbers.for_each(|number| put_number(out, number));
-    out[start - 1] = (out.len() - start) as u8;
+pub(super) fn checksum(bytes: &[u8]) -> u32 {
+    XxHash3_64::oneshot(bytes) as u32
 }
 
-/// A checksum of 42 bits, which takes six bytes in an entry.
-pub(super) fn checksum(bytes: &[u8]) -> u64 {
-    XxHash3_64::oneshot(bytes) >> 22
-}
-
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
+pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -174,7 +237,7 @@ fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-fn take_number(bytes: &mut &[u8]) -> u64 {
+pub(super) fn take_number(bytes: &mut &[u8]) -> u64 {
     let mut number = 0;
     let mut shift = 0;
     while let Some(&byte) = bytes.split_off_first() {

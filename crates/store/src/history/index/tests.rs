@@ -67,6 +67,7 @@ impl Model {
             revision: Revision(revision),
             limit: 1 + self.random.below(8),
             want: if self.random.below(2) == 0 { QueryKind::Count } else { QueryKind::Records },
+            max_keys: 1 + self.random.below(8) as usize,
             max_bytes: slice_bytes,
         };
         let index = self.history.index();
@@ -119,6 +120,7 @@ fn d14_a_read_waits_until_the_index_has_reached_a_late_change() {
         revision: Revision::ZERO,
         want: QueryKind::Keys,
         limit: u64::MAX,
+        max_keys: usize::MAX,
         max_bytes: SLICE_BYTES,
     };
     let changed = (0..100).find_map(|_| model.history.index().undo(request).unwrap()).unwrap();
@@ -194,4 +196,67 @@ fn d14_the_index_declines_while_deletes_are_missing_from_the_history() {
 
     model.history.close_hole();
     assert!((0..80).any(|_| model.read(50, SLICE_BYTES)));
+}
+
+/// A history without an index, in which `keys` are written in turn, 100 in each revision.
+fn history_of_updates(keys: &[Vec<u8>], changes: usize) -> History {
+    let mut history = Model::with_revisions(0).history;
+    let mut stamps = vec![None; keys.len()];
+    for number in 0..changes {
+        let revision = Revision(1 + number as u64 / 100);
+        let place = number % keys.len();
+        let before: Option<KeyMetadata> = stamps[place];
+        stamps[place] = Some(KeyMetadata {
+            created: before.map_or(revision, |old| old.created),
+            modified: revision,
+            version: before.map_or(1, |old| old.version + 1),
+        });
+
+        let [before, after] =
+            [before, stamps[place]].map(|stamp| stamp.map(|stamp| RecordRef { stamp, value: b"ok" }));
+        history.open.to.time_us = 1_800_000_000_000_000 + 10_000 * revision.0;
+        let change = Change { revision, key: &keys[place], before, after, leases: [None; 2] };
+        history.append(HistoryEntry::Change(change));
+        if number % 100 == 99 {
+            history.end_slot();
+        }
+    }
+    history
+}
+
+fn index_all(history: &History) {
+    assert_eq!(history.index().fill_gaps(history.end_position().spot.0, u64::MAX), Ok(true));
+    assert!(history.index().covers(Revision::ZERO));
+}
+
+#[test]
+fn the_index_of_repeated_updates_is_about_a_quarter_of_the_history() {
+    let mut random = Random::new(1);
+    let padded = |number| format!("{:x<100}", format!("/nodes/{number}")).into_bytes();
+    let mut unrelated = |_| Vec::from_iter((0..100).map(|_| random.bits() as u8));
+    for (keys, max_percent) in [
+        (Vec::from_iter((0..10_000).map(padded)), 22),
+        (Vec::from_iter((0..2_000).map(&mut unrelated)), 22),
+        (Vec::from_iter((0..10_000).map(&mut unrelated)), 33),
+    ] {
+        let history = history_of_updates(&keys, 130_000);
+        index_all(&history);
+        let index_bytes: u64 = history.index.lock().runs.iter().map(|run| run.bytes).sum();
+        let percent = 100 * index_bytes / history.bytes;
+        println!("{} keys: {index_bytes} bytes of index for {} of history", keys.len(), history.bytes);
+        assert!(percent <= max_percent, "the index of {} keys adds {percent} %", keys.len());
+    }
+}
+
+#[test]
+fn a_read_of_quiet_keys_between_busy_ones_reads_no_run() {
+    let key = |number: usize| format!("/{}/{number:0100}", ["a", "z"][number % 2]).into_bytes();
+    let history = history_of_updates(&Vec::from_iter((0..200).map(key)), 20_000);
+    index_all(&history);
+
+    let runs = |prefix: &'static str| {
+        history.index().cover(&KeyRange::prefix(prefix), Revision::ZERO, 0).unwrap().runs.len()
+    };
+    assert_eq!(runs("/m/"), 0);
+    assert!(runs("/a/") > 1 && runs("/z/") == runs("/a/"), "D14: a run with changes is skipped");
 }

@@ -3,14 +3,13 @@
 
 use bytes::Bytes;
 
+use super::READ_COST_BYTES;
 use super::entry::{ValueLocation, checksum};
 use crate::history::{History, HistoryEntry, HistoryReadError, PAGE_BYTES, Page, PageHeader, SeekTarget};
 
 /// The maximum number of values that are read individually from one page. If more values are
 /// needed, the whole page is read.
 const MAX_PARTS_PER_PAGE: usize = 8;
-/// The fixed cost of one read, expressed as bytes.
-const READ_COST_BYTES: u64 = 4 << 10;
 /// The number of pages that are kept for later requests.
 const CACHED_PAGES: usize = 4;
 
@@ -88,7 +87,9 @@ impl<'a> ValueReader<'a> {
         let range = location.offset..location.offset + location.bytes;
         let (page, value) = self.history.store.as_ref()?.find_part(location.at, range)?;
         self.parts = Some((page, count + 1));
-        self.read_bytes += READ_COST_BYTES + value.len() as u64;
+        let cost_bytes = READ_COST_BYTES + value.len() as u64;
+        self.read_bytes += cost_bytes;
+        self.history.work.add(cost_bytes);
         (checksum(&value) == location.checksum).then_some(value)
     }
 

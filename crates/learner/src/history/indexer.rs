@@ -1,0 +1,71 @@
+//! Builds the history's index in the background, so that readers rarely wait for it.
+//!
+//! The index isn't kept across a restart, and a backfill brings pages without one. So after either,
+//! the learner indexes the history in short slices, with pauses for its clients in between.
+//!
+//! Only the slots that were chosen by then are indexed in this way. Later slots are indexed as they
+//! are applied, except under a flood of writes. Such a gap is left to the first reader that needs
+//! it, because the history may well have dropped it before there is one.
+
+use synod_protocol::Slot;
+use synod_protocol::metamorphic::Cap;
+use synod_protocol::role::{Delay, NamedTimer};
+use synod_store::Storage;
+use synod_store::history::History;
+
+use crate::state::State;
+use crate::timer::Out;
+
+pub(crate) const INDEX_TIMER: NamedTimer = NamedTimer::new("history index");
+/// The work of one slice, expressed as bytes read. It takes two or three milliseconds.
+const SLICE_BYTES: Cap<u64> = Cap::size(2 << 20, 0..=10_000);
+/// The pause between two slices, in milliseconds.
+const PAUSE_MS: u64 = 4;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Indexer {
+    /// Whether some of the history may still have to be indexed.
+    has_work: bool,
+    /// The last slot to index. `None` until a leader has reported which slots are chosen.
+    last: Option<Slot>,
+    is_timer_set: bool,
+}
+
+impl Indexer {
+    /// Starts over, because the history has pages without an index, or is about to get some.
+    pub(super) fn restart(&mut self) {
+        self.has_work = true;
+        self.last = None;
+    }
+
+    /// Resumes the work if it has paused. `known` is the highest slot that is known to be chosen.
+    pub(super) fn on_tick<S: Storage>(
+        &mut self,
+        known: Slot,
+        history: &History,
+        state: &State<S>,
+        effects: &mut Out,
+    ) {
+        if !self.has_work || self.is_timer_set {
+            return;
+        }
+        if state.leader().is_some() {
+            self.last.get_or_insert(known);
+        }
+        self.build_slice(history, state, effects);
+    }
+
+    pub(super) fn build_slice<S: Storage>(&mut self, history: &History, state: &State<S>, effects: &mut Out) {
+        self.is_timer_set = false;
+        let applied = state.machine.applied();
+        match history.index().fill_gaps(self.last.unwrap_or(applied), SLICE_BYTES.get()) {
+            Ok(true) => self.has_work = state.expects_history || self.last.is_none_or(|last| applied < last),
+            Ok(false) => {
+                self.is_timer_set = true;
+                effects.set_named_timer(INDEX_TIMER, Delay::exactly(PAUSE_MS));
+            }
+            // The disk is behind or failing, which the store has logged. The next tick tries again.
+            Err(_) => {}
+        }
+    }
+}
