@@ -109,7 +109,8 @@ fn a8_many_resumed_watches_are_served_in_short_steps_and_a_list_need_not_wait_fo
         let (mut results, work_bytes) =
             step(&mut driver, waiting.iter().copied().map(watch).chain([list]).collect());
         assert!(work_bytes < 2 * MAX_STEP_BYTES, "A8: one step has done {work_bytes} bytes of work");
-        results.extend(step(&mut driver, Vec::new()).0);
+        // One more step ends the round, and the list has its turn in the next.
+        (0..2).for_each(|_| results.extend(step(&mut driver, Vec::new()).0));
         assert!(matches!(results.pop(), Some((1_000, QueryResult::Part(_)))), "A8: the list waits");
 
         assert_eq!(results.len(), waiting.len(), "D18: the list has overtaken a watch");

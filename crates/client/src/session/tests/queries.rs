@@ -278,15 +278,21 @@ fn progress_extends_a_deadline_only_for_a_query_that_allows_it_and_is_awaited() 
         [(Some(ms(500)), true, 2_500), (Some(ms(500)), false, 500), (None, true, 500)]
     {
         let mut harness = Harness::new();
+        let start = harness.now;
         let options = QueryOptions { progress_timeout, ..QueryOptions::default() };
-        harness.session.begin_query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), options, ms(500));
+        harness.session.begin_query(
+            1,
+            QueryRequest::Look(RangeQuery::read_barrier(0)),
+            options,
+            start + ms(500),
+        );
         while harness.session.query_options(1).is_some() {
-            if harness.now <= ms(2_000) {
+            if harness.now <= start + ms(2_000) {
                 harness.session.on_query_progress(1, harness.now, |_| is_awaited);
             }
             harness.advance(ms(100));
         }
-        assert_eq!(harness.now, ms(end_ms));
+        assert_eq!(harness.now, start + ms(end_ms));
     }
 }
 
