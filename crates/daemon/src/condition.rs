@@ -10,16 +10,19 @@ use std::time::Duration;
 
 use synod_process::Network;
 use synod_protocol::TroubleKind::{Corrupt, NotReady, Unreliable};
+use synod_protocol::advice::Deployment;
 use synod_protocol::message::Status;
 use synod_protocol::role::Role;
 use synod_protocol::transport::handshake::HandshakeRefusal;
 use synod_protocol::transport::keepalive::STEADY_PING_INTERVAL;
 use synod_protocol::transport::timeouts::HEALTH_GRACE;
 use synod_protocol::{
-    ClusterId, HaltCause, Introduction, NodeId, RoleProblem, Rosters, Trouble, TroubleKind,
+    ClusterId, FileReport, HaltCause, HealthReport, Introduction, NodeId, RoleProblem, Rosters, Trouble,
+    TroubleKind,
 };
 
-use crate::file_check::FileCheck;
+use crate::certificate_check::CertificateCheck;
+use crate::restart_check::Findings;
 
 const NO_LEADER: &str = "it hears no leader";
 
@@ -59,19 +62,52 @@ pub(crate) struct Examiner {
     /// The last working cluster (one with a quorum) that dialed this role and listed it as a
     /// member, and the time at which it dialed.
     claim: Option<(ClusterId, Duration)>,
-    files: FileCheck,
+    certificates: CertificateCheck,
 }
 
 impl Examiner {
-    /// The result of the latest check of the cluster file and the certificates.
-    pub(crate) fn files(&self) -> &FileCheck {
-        &self.files
+    /// The state of this role's files, including the `findings` of the latest restart test.
+    pub(crate) fn file_report(&self, findings: &Findings, network: &Network) -> FileReport {
+        // A bad certificate may also fail the startup checks. Report that cause only once.
+        let mut files = self.certificates.report();
+        files.is_unusable = findings.error.is_some() && files.peer_certificate.is_none();
+
+        // Find the members whose addresses are missing or wrong in the cluster file. An acceptor
+        // doesn't need these addresses, because the others dial it. In etcd mode, the member
+        // updates the file itself.
+        let needs_file = !matches!(network.node, NodeId::Acceptor(_))
+            && Deployment::of(&network.cluster().name) != Deployment::LikeEtcd;
+        if needs_file && findings.error.is_none() {
+            files.unlisted = network.unlisted_members(findings.file.as_deref());
+        }
+        files
+    }
+
+    /// Adds to `report` whatever would keep this role from restarting. The report must already have
+    /// its symptoms.
+    pub(crate) fn report_restart(&self, report: &mut HealthReport, findings: Findings, network: &Network) {
+        let files = self.file_report(&findings, network);
+        report.warnings.extend(synod_link::trust_warning(network.cluster(), network.node));
+        report.warnings.extend(synod_link::advertised_host_warning(network.cluster()));
+        if files.is_unusable {
+            report.warnings.extend(findings.error.map(|error| format!("a restart would fail: {error}")));
+        }
+
+        // A trial also fails because of a bad certificate, or if the peer is down, slow or cut off.
+        // The report already shows those causes.
+        for trial in findings.failed_trials {
+            let has_symptom = report.symptoms.iter().any(|symptom| symptom.peer() == Some(trial.peer));
+            if !has_symptom && files.peer_certificate.is_none() {
+                report.warnings.push(trial.to_string());
+            }
+        }
+        report.files = Some(files);
     }
 
     /// Called at each tick of the watchdog, which is usually once a second.
     pub(crate) fn on_tick(&mut self, now: Duration, role: &impl Role, network: &Network) {
         self.check_vote(now, role, network);
-        self.files.begin(now, network);
+        self.certificates.begin(now, network);
     }
 
     pub(crate) fn on_introduction(&mut self, now: Duration, caller: &Introduction) {
@@ -132,13 +168,13 @@ impl Examiner {
         let quorums = &network.cluster().quorums;
         let reached = quorums.acceptors().filter(|id| network.is_connected((*id).into())).count();
 
-        self.files.refresh(now, network);
+        self.certificates.refresh(now, network);
         let own_problem = match RoleProblem::of(&status) {
             Some(RoleProblem::Diverged) => Some(RoleProblem::Diverged),
             _ if is_read_only => Some(RoleProblem::ReadOnlyDisk),
             Some(problem) => Some(problem),
             None if role.is_unsaved() => Some(RoleProblem::UnsavedState),
-            None => self.files.lockout(network).or(vote.map(RoleProblem::NoVote)),
+            None => self.certificates.lockout(network).or(vote.map(RoleProblem::NoVote)),
         };
 
         let is_cut_off = !matches!(status, Status::Acceptor(_)) && reached < quorums.phase1();

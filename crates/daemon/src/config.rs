@@ -8,12 +8,16 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use futures::FutureExt;
 use synod_console::cluster::{ClusterFileError, ClusterFlags, check_listen};
 use synod_link::CredentialsError;
 use synod_protocol::cluster::{Override, Settings};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
+
+use crate::startup_check::{NextStart, StartupCheck};
 
 /// Flags that every daemon takes.
 #[derive(Clone, Debug, clap::Args)]
@@ -191,12 +195,36 @@ impl Arguments {
     ) -> Result<(Loaded, Settings), ConfigError> {
         let (overrides, unknown) = tuning_overrides(&self.set, known, environment)?;
         let (cluster, settings) = self.cluster.load_with_settings(&overrides)?;
-        let node = self.node(kind, &cluster)?;
+        let (node, listen) = self.check_role(kind, &cluster)?;
+        Ok((Loaded { cluster, node, listen, unknown }, settings))
+    }
+
+    /// Lets the running daemon repeat the checks of [`Arguments::load`], until the result is
+    /// dropped. Returns `None` if the cluster file isn't a regular file, because a pipe can't be
+    /// read again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn register_check(&self, kind: RoleKind, known: &BTreeSet<String>) -> Option<Arc<StartupCheck>> {
+        let (overrides, _) = tuning_overrides(&self.set, known, std::env::vars_os()).ok()?;
+        let arguments = self.clone();
+        let check = move || {
+            let cluster = arguments.cluster.load(&overrides).map_err(|error| error.to_string())?;
+            let role = arguments.check_role(kind, &cluster).map_err(|error| error.to_string());
+            Ok(Some(NextStart { cluster, roles: role.map(|role| [role].into()), gateway: None }))
+        };
+
+        let is_file = self.cluster.cluster.as_ref()?.is_file();
+        is_file.then(|| StartupCheck::register(move || StartupCheck::read_files(check.clone()).boxed()))
+    }
+
+    /// Finds this process in the cluster file, and checks its listen address and its certificate.
+    fn check_role(&self, kind: RoleKind, cluster: &Cluster) -> Result<(NodeId, String), ConfigError> {
+        let node = self.node(kind, cluster)?;
         let listen =
             self.listen.clone().or_else(|| cluster.address(node).map(Into::into)).unwrap_or_default();
-        check_listen(&cluster, &listen)?;
-        synod_link::certificate_expiry(&cluster, node)?;
-        Ok((Loaded { cluster, node, listen, unknown }, settings))
+        check_listen(cluster, &listen)?;
+        synod_link::certificate_expiry(cluster, node)?;
+        Ok((node, listen))
     }
 
     fn node(&self, kind: RoleKind, cluster: &Cluster) -> Result<NodeId, ConfigError> {

@@ -22,7 +22,6 @@ mod waiting;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use synod_link::host::{self, Host};
 use synod_link::{Affiliation, Outbox};
 use synod_process::{Batch, HostCommand, HostEvent, Maintenance, Process, StepOutput};
@@ -30,7 +29,7 @@ use synod_protocol::message::{Message, Status, ToClient};
 use synod_protocol::role::{Effects, Role};
 use synod_protocol::trace::events::{Health, TraceMessage, TraceReply};
 use synod_protocol::trace::summary::Summarize;
-use synod_protocol::wire::{self, Payload};
+use synod_protocol::wire::Payload;
 use synod_protocol::{
     ClientId, Cluster, ClusterVersion, Control, DiskReport, Halt, HaltCause, HealthReport, Introduction,
     NodeId, Placement, PlacementEdits, Profile, Starts, VersionReport,
@@ -45,9 +44,10 @@ use crate::data_dir::{cluster_version, placement, starts};
 use crate::flight_recorder::FlightRecorder;
 use crate::health::HealthMonitor;
 use crate::health::watchdog::Watchdog;
-use crate::inbox::{Chore, InboxSender, Input};
+use crate::inbox::{Chore, InboxSender, Input, as_received};
 use crate::metrics::{MetricsSnapshot, PeerStatus};
 use crate::readiness::{ReadinessRead, read_timeout};
+use crate::restart_check::RestartCheck;
 use crate::scrubber::Scrubber;
 use crate::slow_requests::SlowRequests;
 use crate::transport::Transport;
@@ -91,6 +91,7 @@ pub(crate) struct EventLoop<R: Role, D> {
     recorded_edits: PlacementEdits,
     monitor: HealthMonitor,
     examiner: Examiner,
+    restart_check: RestartCheck,
     /// `None` if the role has no data directory.
     scrubber: Option<Scrubber>,
     /// A random id for each recent start of the server from this data directory. Peers use the ids
@@ -141,6 +142,7 @@ where
             recorded_edits: PlacementEdits::default(),
             monitor: HealthMonitor::default(),
             examiner: Examiner::default(),
+            restart_check: RestartCheck::default(),
             scrubber: None,
             starts: Starts::default(),
             watchdog: Watchdog::default(),
@@ -548,6 +550,7 @@ where
         let complaints = &mut self.process.network.complaints;
         match chore {
             Chore::ReportTrace(viewer, ask, _credit) => {
+                self.restart_check.on_counters_requested(viewer.1);
                 let events = TraceMessage::Events(
                     TraceReply { health: self.health(), ..self.recorder.report(&ask) }.into(),
                 );
@@ -583,6 +586,11 @@ where
                 };
                 self.send_control(node, &settings);
             }
+            Chore::ReportHealth(peer, credit) if self.restart_check.is_due(peer.1) => {
+                let inputs = self.transport.inputs().clone();
+                let done = move || inputs.chore(Chore::ReportHealth(peer, credit));
+                self.restart_check.start(peer.1, self.transport.cluster(), &self.process.network, done);
+            }
             Chore::ReportHealth((node, _), _credit) => {
                 self.poll_scrubber(now)?;
                 let mut report = HealthReport::default();
@@ -593,16 +601,14 @@ where
                 report.domain = crate::failure_domain::current();
                 report.memory = self.disk.memory();
                 report.expired_leases = self.process.role.expired_leases();
-                let own = self.process.network.node;
-                report.warnings.extend(synod_link::trust_warning(self.transport.cluster(), own));
-                report.warnings.extend(self.examiner.files().warning());
-                report.files = Some(self.examiner.files().report(&self.process.network));
                 report.disk = self.data.as_ref().map(|data| DiskReport {
                     total_bytes: data.total_bytes(),
                     is_exhausted: self.disk.is_exhausted(),
                 });
                 report.are_edits_durable = self.save_placement();
                 report.symptoms = self.monitor.symptoms(now, &self.process.network);
+                let findings = self.restart_check.findings();
+                self.examiner.report_restart(&mut report, findings, &self.process.network);
                 report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);
 
                 let (placement, edits) = self.process.network.placement();
@@ -768,15 +774,6 @@ where
             self.process.network.node
         ))
     }
-}
-
-/// Converts a request into the role's own message type, by encoding and decoding it. The request
-/// must contain no slot values, because their bytes aren't copied.
-fn as_received<M: Payload>(message: &Message) -> M {
-    let mut frame = Vec::new();
-    wire::encode_frame(message, &mut frame, &mut |_| {});
-    // The first four bytes are the frame's length.
-    wire::decode_frame(Bytes::from(frame).slice(4..)).expect("these bytes are a message")
 }
 
 #[cfg(test)]

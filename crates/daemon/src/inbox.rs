@@ -5,12 +5,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use synod_link::host::Spawner;
 use synod_link::{LinkError, PendingLink};
 use synod_process::{ConnectionId, HostEvent};
+use synod_protocol::message::Message;
 use synod_protocol::rights::Actor;
 use synod_protocol::trace::events::TraceRequest;
 use synod_protocol::transport::handshake::Greeting;
+use synod_protocol::wire::{self, Payload};
 use synod_protocol::{Control, NodeId, Slot};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
@@ -91,6 +94,15 @@ pub(crate) enum Chore {
     Garbage(NodeId, LinkError),
     #[cfg(test)]
     Inspect(crate::tests::Inspect),
+}
+
+/// Converts a request into the role's own message type, by encoding and decoding it. The request
+/// must contain no slot values, because their bytes aren't copied.
+pub(crate) fn as_received<M: Payload>(message: &Message) -> M {
+    let mut frame = Vec::new();
+    wire::encode_frame(message, &mut frame, &mut |_| {});
+    // The first four bytes are the frame's length.
+    wire::decode_frame(Bytes::from(frame).slice(4..)).expect("these bytes are a message")
 }
 
 /// The sending side of the event loop's inbox.

@@ -26,6 +26,7 @@
 //! that has arrived, runs the role, syncs its records once, and writes once to each peer.
 //! [`synod_process`] decides which peers to dial and to admit, and when; this crate does the I/O.
 
+mod certificate_check;
 mod compat;
 mod condition;
 mod config;
@@ -34,7 +35,6 @@ mod embedded;
 mod event_loop;
 mod failure;
 mod failure_domain;
-mod file_check;
 mod flight_recorder;
 mod gate;
 mod health;
@@ -47,6 +47,7 @@ mod memory;
 mod metrics;
 mod probes;
 mod readiness;
+mod restart_check;
 mod role_set;
 mod scrubber;
 mod server_cluster;
@@ -54,6 +55,7 @@ mod service;
 mod setup;
 mod shutdown;
 mod slow_requests;
+mod startup_check;
 mod transport;
 mod verdict;
 
@@ -68,8 +70,6 @@ pub use data_dir::cluster_version::CLUSTER_VERSION_FILE;
 pub use data_dir::cluster_version::read as recorded_cluster_version;
 pub use embedded::serve;
 pub use failure::Failure;
-#[doc(hidden)]
-pub use file_check::track_cluster_file;
 #[doc(hidden)]
 pub use gate::{Access, Caller, Gate};
 pub use logging::READY;
@@ -88,6 +88,8 @@ pub use service::Service;
 pub use setup::{Setup, main};
 #[doc(hidden)]
 pub use setup::{begin_server, inherited_umask, warn_of_settings};
+#[doc(hidden)]
+pub use startup_check::{Checked, NextStart, StartupCheck};
 #[doc(hidden)]
 pub use synod_link::host;
 pub use synod_process::Maintenance;

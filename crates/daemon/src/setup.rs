@@ -109,8 +109,7 @@ fn start(
 ) -> Result<(), Failure> {
     let (Loaded { mut cluster, node, listen, unknown }, settings) =
         arguments.load_with_settings(kind, known, std::env::vars_os())?;
-    let (overrides, _) = crate::config::tuning_overrides(&arguments.set, known, std::env::vars_os())?;
-    crate::file_check::track_cluster_file(&arguments.cluster, overrides, &cluster);
+    let _check = arguments.register_check(kind, known);
     let filter = logging::filter(&arguments.log)?;
     logging::start(node.to_string(), arguments.log_format, filter);
     let _named = logging::span(node).entered();

@@ -6,9 +6,12 @@ use std::convert::Infallible;
 
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
+use synod_link::MissingHosts;
 pub use synod_member::composition::{Engine, Stop, check_port, is_own_address, run_program, stop_request};
 use synod_member::from_file;
 pub use synod_member::from_file::{Directories, HostRoles, RoleFinder, RolePlan, Selection};
+#[doc(hidden)]
+pub use synod_member::from_file::{ServerFlags, check_roles};
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
 use synod_member::member_list::Entry;
 use synod_protocol::Cluster;
@@ -36,6 +39,33 @@ pub struct ServerPlan {
     pub gateway_settings: crate::settings::Settings,
     /// Whether the server forms the cluster if the cluster is new.
     pub is_new_cluster: bool,
+}
+
+impl ServerPlan {
+    /// Checks for `--check-config` that the gateway's certificate names the advertised hosts.
+    ///
+    /// # Errors
+    /// If it names none of them.
+    #[doc(hidden)]
+    pub fn check_advertised_hosts(&self) -> Result<()> {
+        let Some(gateway) = &self.gateway else { return Ok(()) };
+        let mut urls = self.gateway_settings.advertise_client_urls.clone();
+        if urls.is_empty() && self.cluster.gateways.contains(gateway) {
+            urls.push(format!("https://{gateway}"));
+        }
+        MissingHosts::of_gateway(&self.cluster, &urls).map_or(Ok(()), judge_missing_hosts)
+    }
+}
+
+/// Fails if clients would refuse the gateway's certificate at every advertised URL. If only some
+/// hosts are missing, logs a warning, because a load balancer may answer for those.
+pub(crate) fn judge_missing_hosts(missing: MissingHosts) -> Result<()> {
+    anyhow::ensure!(
+        !missing.are_all_missing,
+        "{missing}, so clients would refuse it\nhint: add the host to the certificate, or correct --advertise-client-urls"
+    );
+    tracing::warn!(error = %missing, "clients would refuse the certificate at some advertised URLs");
+    Ok(())
 }
 
 /// Runs a server until `stop` completes, or until the server fails.

@@ -6,11 +6,14 @@ mod ports;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use synod_console::{fail, log, println};
-use synod_link::{ExternalCertificates, check_gateway_credentials};
+use synod_daemon::StartupCheck;
+use synod_link::{ExternalCertificates, MissingHosts, check_gateway_credentials};
 use synod_member::driver::{Removed, run_like_etcd};
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
 use synod_member::like_etcd as member;
@@ -32,6 +35,21 @@ pub struct MemberConfig {
     gateway: Settings,
     /// Absent if no port for clients uses TLS.
     client_certificates: Option<ExternalCertificates>,
+    sources: Sources,
+}
+
+/// The arguments and environment variables that a configuration was read from.
+#[derive(Clone)]
+struct Sources {
+    arguments: Vec<String>,
+    variables: BTreeMap<String, String>,
+}
+
+/// Prints no field, because variables may contain secrets.
+impl std::fmt::Debug for Sources {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Sources").finish_non_exhaustive()
+    }
 }
 
 impl MemberConfig {
@@ -45,7 +63,8 @@ impl MemberConfig {
         let ports = ports::ports(&member.flags, &Cluster::example((1, 1, 1), ""), Path::new(""))?;
         let has_tls = ports.iter().any(|port| port.config.cluster.gateway_tls.is_some());
         let client_certificates = has_tls.then(|| certificates::for_clients(&member.flags)).transpose()?;
-        Ok(MemberConfig { gateway: ports::settings(&member.flags)?, member, client_certificates })
+        let sources = Sources { arguments: arguments.into(), variables: variables.clone() };
+        Ok(MemberConfig { gateway: ports::settings(&member.flags)?, member, client_certificates, sources })
     }
 
     /// Runs the checks of a start, and logs its warnings. It opens no port and writes no file.
@@ -58,8 +77,41 @@ impl MemberConfig {
 
         if let Some(external) = &self.client_certificates {
             external.check_as_gateway().context("the certificates for clients can't be used")?;
+            let missing = MissingHosts::in_file(&external.identity[0], &flags.advertise_client_urls.0);
+            missing.map_or(Ok(()), composition::judge_missing_hosts)?;
         }
         Ok(())
+    }
+
+    /// Lets the running member read its configuration again and check it, until the result is
+    /// dropped. Returns `None` if the config file isn't a regular file, because a pipe can't be
+    /// read again.
+    fn register_check(&self) -> Option<Arc<StartupCheck>> {
+        if self.member.flags.config_path.as_ref().is_some_and(|path| !path.is_file()) {
+            return None;
+        }
+
+        let sources = self.sources.clone();
+        let running = member::check::Identity::of(&self.member);
+        let loaded_certificates = self.client_certificates.clone();
+        let check = move || -> Result<()> {
+            let next = MemberConfig::read(&sources.arguments, &sources.variables)?;
+            member::check::check_restart(&next.member, &running)?;
+
+            // The gateway itself reports on the certificates that it has loaded.
+            if let Some(external) = &next.client_certificates
+                && next.client_certificates != loaded_certificates
+            {
+                external.check_as_gateway()?;
+            }
+            Ok(())
+        };
+
+        Some(StartupCheck::register(move || {
+            let check = check.clone();
+            StartupCheck::read_files(move || check().map(|()| None).map_err(|error| format!("{error:#}")))
+                .boxed()
+        }))
     }
 }
 
@@ -115,7 +167,9 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
 /// # Errors
 /// If it can't start or go on, or has been removed.
 pub fn run(config: MemberConfig, stop: Stop) -> BoxFuture<'static, Result<()>> {
+    let check = config.register_check();
     let ports = FlagPorts {
+        _check: check,
         flags: config.member.flags.clone(),
         settings: config.gateway,
         starting: Mutex::default(),
@@ -124,6 +178,8 @@ pub fn run(config: MemberConfig, stop: Stop) -> BoxFuture<'static, Result<()>> {
 }
 
 struct FlagPorts {
+    /// Keeps the startup checks registered for as long as the member runs.
+    _check: Option<Arc<StartupCheck>>,
     flags: Flags,
     settings: Settings,
     /// The directory of the certificates, and what answers at the metrics URLs until all are open.

@@ -37,7 +37,7 @@ use synod_client::Options;
 use synod_console::file_limit;
 use synod_console::memory::MemoryGauge;
 use synod_daemon::Probes;
-use synod_link::host;
+use synod_link::{AdvertisedHosts, host};
 use synod_member::member_list::Registry;
 use synod_operator::ScopedCluster;
 use synod_protocol::Cluster;
@@ -109,6 +109,8 @@ pub struct Server {
     pub addresses: Vec<String>,
     /// Whether any port in `addresses` uses TLS.
     has_tls: bool,
+    /// While this exists, the certificate is checked against the advertised URLs.
+    _advertised_hosts: Option<Arc<AdvertisedHosts>>,
     listeners: Mutex<Vec<(Port, Arc<PortPlan>)>>,
     membership: Arc<Membership>,
     poller: JoinSet<()>,
@@ -204,6 +206,7 @@ impl Server {
             None if host::is_virtual() => u64::MAX,
             None => MemoryGauge::of_tool().usage().limit_bytes,
         };
+        let has_own_urls = !settings.advertise_client_urls.is_empty();
         let membership =
             Arc::new(Membership::new(cluster, port, memory_bytes, settings, probes, registry).await);
         if let Some(key) = tokens.lasting_key {
@@ -211,6 +214,15 @@ impl Server {
         }
         let logins = Arc::new(Logins::new(tokens.policy));
         let exporter = Exporter::new(Arc::clone(&membership));
+
+        let urls = &membership.card().client_ur_ls;
+        let is_listed =
+            |url: &String| cluster.gateways.iter().any(|entry| *url == format!("https://{entry}"));
+        let is_configured = has_own_urls || urls.iter().any(is_listed);
+        let register = |(_, port): &(Port, Arc<PortPlan>)| {
+            AdvertisedHosts::register(&port.config.cluster, urls, is_configured)
+        };
+        let advertised_hosts = listeners.iter().find_map(register);
 
         let (poller, workers, threads) = Default::default();
         let open = listeners.iter().filter(|(_, port)| !port.config.only_health);
@@ -220,6 +232,7 @@ impl Server {
             address,
             addresses,
             has_tls,
+            _advertised_hosts: advertised_hosts,
             listeners: Mutex::new(listeners),
             membership: Arc::clone(&membership),
             poller,

@@ -26,6 +26,7 @@ mod stream;
 mod survey;
 mod tls;
 mod traffic;
+mod trial;
 
 #[doc(hidden)]
 pub use addressee::Addressee;
@@ -71,12 +72,15 @@ pub use stream::{Incoming, Outgoing};
 pub use survey::{last_call, last_call_for, other_clusters, warn_of_other_clusters};
 #[doc(hidden)]
 pub use tls::{
-    ANY_AUTHORITY_FILE, CertificateFault, ClientIdentity, EXPIRY_WARNING_DAYS, ExternalCertificates,
-    etcd_client_config, gateway_certificate_fault, peer_certificate_fault, refusal_by_own_rules,
-    report_expiry, trust_warning, walk_der,
+    ANY_AUTHORITY_FILE, AdvertisedHosts, CertificateFault, ClientIdentity, EXPIRY_WARNING_DAYS,
+    ExternalCertificates, MissingHosts, advertised_host_warning, etcd_client_config,
+    gateway_certificate_fault, peer_certificate_fault, refusal_by_own_rules, report_expiry, trust_warning,
+    walk_der,
 };
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,
     holder, inspect, own_user, user_holder,
 };
 pub use traffic::{received_bytes, sent_bytes};
+#[doc(hidden)]
+pub use trial::{FailedTrial, answers_http, try_handshake};

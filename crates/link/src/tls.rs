@@ -43,6 +43,7 @@ macro_rules! signatures_by_authority {
     };
 }
 
+mod advertised;
 mod any_member;
 mod crypto;
 mod der;
@@ -78,6 +79,7 @@ use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerCo
 use synod_protocol::cluster::{Cluster, Protection};
 use synod_protocol::ids::{ClientId, NodeId};
 
+pub use advertised::{AdvertisedHosts, MissingHosts, advertised_host_warning};
 pub(crate) use errors::{Mismatch, describe, to_io_error};
 pub use expiry::EXPIRY_WARNING_DAYS;
 use expiry::Expiry;
@@ -296,7 +298,7 @@ pub fn gateway_certificate_fault(cluster: &Cluster) -> Option<CertificateFault> 
     let client_port = Source::of_gateway(cluster).filter(Source::is_loaded)?;
     let as_client = Source::of(cluster, &holder(ClientId(0).into()));
 
-    as_client.into_iter().chain([client_port]).find_map(|source| match source.fault()? {
+    let fault = as_client.into_iter().chain([client_port]).find_map(|source| match source.fault()? {
         // An expired certificate that the cluster itself has issued is reported as unloadable. Such
         // certificates are verified when they are loaded, so a restart would fail. Other
         // certificates load even if they have expired.
@@ -306,7 +308,8 @@ pub fn gateway_certificate_fault(cluster: &Cluster) -> Option<CertificateFault> 
             Some(CertificateFault::Unloadable(expired.to_string()))
         }
         fault => Some(fault),
-    })
+    });
+    fault.or_else(|| Some(CertificateFault::Refused(advertised::lost_hosts(cluster)?.to_string())))
 }
 
 /// A warning, if a process still trusts CAs that have been removed from its peer trust file.

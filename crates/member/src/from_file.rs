@@ -2,6 +2,7 @@
 //! its ports, starting its roles and serving clients. The state machine in `machine` determines
 //! when each of these tasks runs.
 
+mod check;
 mod role_finder;
 mod selection;
 
@@ -25,6 +26,8 @@ use crate::composition::{
 use crate::gateway::{ClientPorts, Gateway};
 use crate::healing::Healer;
 use crate::like_etcd::Started;
+#[doc(hidden)]
+pub use check::{ServerFlags, check_roles};
 pub use role_finder::{Directories, HostRoles, RoleFinder};
 pub use selection::Selection;
 

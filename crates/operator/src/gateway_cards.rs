@@ -20,9 +20,17 @@ pub(crate) struct Card {
     pub(crate) certificate_fault: Option<String>,
 }
 
-/// Returns the cards of all running gateways. A card appears once for each learner to which its
-/// gateway is connected.
-pub(crate) async fn running_gateways(cluster: &ScopedCluster) -> Vec<Card> {
+/// The cards that the learners have. A card appears once for each learner that has it.
+#[derive(Default)]
+pub(crate) struct Gateways {
+    pub(crate) running: Vec<Card>,
+    /// The gateways that have disconnected from a learner, and may have returned since. A learner
+    /// of release 0.1.5 remembers only the last one.
+    pub(crate) departed: Vec<Card>,
+}
+
+/// Asks the learners for the cards of all gateways.
+pub(crate) async fn known_gateways(cluster: &ScopedCluster) -> Gateways {
     let query = |mut connection: Connection| async move {
         // The request for the cards also registers the sender's own card, which the learner then
         // shows to the gateways. This process is no gateway, so it sends a card that can't be
@@ -32,6 +40,13 @@ pub(crate) async fn running_gateways(cluster: &ScopedCluster) -> Vec<Card> {
     };
 
     let replies = cluster.poller(cluster.learners.keys().copied(), STATUS_TIMEOUT).once(query).await;
-    let cards = replies.into_iter().filter_map(|(_, cards)| cards.ok()).flatten();
-    cards.filter_map(|card| Card::decode(card).ok()).collect()
+    let mut gateways = Gateways::default();
+    for card in replies.into_iter().filter_map(|(_, cards)| cards.ok()).flatten() {
+        // A leading zero byte marks the card of a gateway that has left.
+        match card.strip_prefix(&[0]) {
+            Some(card) => gateways.departed.extend(Card::decode(card).ok()),
+            None => gateways.running.extend(Card::decode(card).ok()),
+        }
+    }
+    gateways
 }

@@ -7,6 +7,7 @@ mod belonging;
 pub(crate) mod diagnosis;
 mod disks;
 mod facts;
+mod gateways;
 mod health;
 pub(crate) mod hosts;
 mod problem;
@@ -16,7 +17,9 @@ mod table;
 mod tolerance;
 mod topology;
 mod unfinished;
+mod verdict;
 pub(crate) mod versions;
+mod witnesses;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,7 +27,8 @@ use std::net::SocketAddr;
 use serde::Serialize;
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::{Formation, LearnerStatus, PhaseName, SizeQuota, SnapshotProgress, Status};
-use synod_protocol::{Cluster, ClusterId, HealthReport, NodeId, Profile, Slot};
+use synod_protocol::{Ballot, Cluster, ClusterId, HealthReport, NodeId, Profile, Slot, TroubleKind};
+use tokio::time::Instant;
 
 pub use crate::compat::status_aliases::*;
 use crate::membership;
@@ -38,6 +42,7 @@ pub(crate) use facts::Background;
 #[doc(hidden)]
 pub use facts::Facts;
 pub use health::Health;
+use problem::embedded;
 pub(crate) use problem::join_names;
 #[doc(hidden)]
 pub use problem::{Impact, Problem, ProblemKind};
@@ -53,7 +58,8 @@ pub struct ClusterStatus {
     pub name: String,
     /// Whether most processes have another cluster file.
     pub mismatch: bool,
-    /// The leader with the highest ballot, if one answers.
+    /// The leader with the highest ballot, if one answers. It may also be a leader that this
+    /// command can't reach, but that the other members follow.
     pub leader: Option<Leader>,
     /// The number of the roster in force.
     pub members: u64,
@@ -198,8 +204,9 @@ impl Poll {
         let Poll { facts, mut health, silent, certificates } = self;
         let assessment = Assessment::of(&facts);
         let mut status = ClusterStatus { certificates, ..facts.tabulate() };
+        let silent = Vec::from_iter(silent.into_iter().filter(|node| !facts.unreached.contains(node)));
         let diagnosis = Diagnosis::new(&facts.cluster, &facts.reports, &silent, &facts.topology(&status));
-        assessment.limit(&facts, &mut status);
+        assessment.fill_in(&mut status);
 
         let nodes = facts.cluster.nodes().chain(facts.cluster.observers());
         for (process, (node, _)) in status.processes.iter_mut().zip(nodes) {
@@ -212,6 +219,7 @@ impl Poll {
 
 /// Polls a cluster whose members are already discovered.
 pub(crate) async fn poll(cluster: &ScopedCluster) -> Poll {
+    let began = Instant::now();
     let everybody = ScopedCluster::any(cluster);
     let replies = everybody.poller_of_all(STATUS_TIMEOUT).once(query_process).await;
     let profiles =
@@ -234,7 +242,7 @@ pub(crate) async fn poll(cluster: &ScopedCluster) -> Poll {
                 facts.notes.extend(answer.namesake.map(|address| (node, duplicate_note(node, address))));
                 Ok(answer.status)
             }
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(embedded(&error.to_string())),
         };
         facts.answers.insert(node, status);
     }
@@ -249,16 +257,35 @@ pub(crate) async fn poll(cluster: &ScopedCluster) -> Poll {
     let is_up = |node| health.contains_key(&node) && belonging.is_member(node);
     redial::await_links(cluster, &mut facts.reports, is_up).await;
     belonging.drop_explained(&mut facts.reports);
+    facts.reports.values_mut().for_each(embed_texts);
 
+    let is_excluded = |node: &NodeId| disks.signs.contains_key(node) || belonging.problem(*node).is_some();
+    facts.excluded.extend(health.keys().copied().filter(is_excluded));
+    facts.disks = Some(disks.clone());
+    facts.unreached = witnesses::confirm_unreached(cluster, &facts, began).await;
+
+    // The advice for a disk depends on whether the other acceptors have a quorum.
+    let has_quorum = facts.tabulate().acceptors.quorum;
     for (&node, health) in &health {
-        let exclusion = disks.signs.get(&node.to_string()).cloned().or_else(|| belonging.problem(node));
-        facts.excluded.extend(exclusion.is_some().then_some(node));
-        if let Some(note) = exclusion.or_else(|| health.disk_problem()) {
+        let sign = disks.signs.get(&node).map(|sign| sign.worded(Deployment::of(&cluster.name), has_quorum));
+        if let Some(note) = sign.or_else(|| belonging.problem(node)).or_else(|| health.disk_problem()) {
             facts.notes.entry(node).or_insert(note);
         }
     }
-    facts.disks = Some(disks);
     Poll { facts, health, silent, certificates: crate::certificates::expiry_times(cluster) }
+}
+
+/// Adapts the texts of a member's report, which were also written for logs and probes.
+fn embed_texts(report: &mut HealthReport) {
+    let reasons = report.troubles.iter_mut().map(|trouble| &mut trouble.reason);
+    let certificates = report
+        .files
+        .iter_mut()
+        .flat_map(|it| it.peer_certificate.iter_mut().chain(&mut it.gateway_certificate));
+    let corruptions = report.scrub.iter_mut().flat_map(|scrub| &mut scrub.unrepaired);
+    for text in reasons.chain(certificates).chain(corruptions).chain(&mut report.warnings) {
+        *text = embedded(text);
+    }
 }
 
 pub(crate) fn duplicate_note(node: NodeId, address: SocketAddr) -> String {
@@ -281,17 +308,41 @@ async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
 
 /// Works out the cluster's status from the answers. Pure.
 pub fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, String>)>) -> ClusterStatus {
-    assess_members(cluster, answers, |_| Vec::new(), |_| true)
+    let statuses = answers.iter().map(|(node, _, answer)| (*node, answer.clone())).collect();
+    let facts = Facts::new(cluster.clone(), statuses, BTreeMap::new());
+    let mut status = tabulate(&facts, answers);
+    Assessment::of(&facts).fill_in(&mut status);
+    status
 }
 
-/// The same, if only the processes that `count` belong to this cluster. The others get only a row.
-fn assess_members(
-    cluster: &Cluster,
-    answers: Vec<(NodeId, String, Result<Status, String>)>,
-    unreached_by: impl Fn(NodeId) -> Vec<NodeId>,
-    counts: impl Fn(NodeId) -> bool,
-) -> ClusterStatus {
-    let counted = || answers.iter().filter(|(node, ..)| counts(*node));
+/// If the leader is a proposer that this command doesn't reach, returns its ballot and the highest
+/// slot that the other members know to be chosen.
+fn unreached_leader(facts: &Facts) -> Option<(Ballot, NodeId, Slot)> {
+    let mut followed = Vec::new();
+    let mut votes_count = Vec::new();
+    for node in facts.members().into_iter().filter(|node| !facts.excluded.contains(node)) {
+        match facts.status(node) {
+            Some(Status::Acceptor(acceptor)) => {
+                followed.push((acceptor.promised, acceptor.held));
+                votes_count.push(!facts.has_trouble(node, TroubleKind::Unreliable));
+            }
+            Some(Status::Learner(learner)) => followed.push((learner.leader, learner.known)),
+            Some(Status::Proposer(_)) | None => {}
+        }
+    }
+
+    // A promise outlasts its leader. But an acceptor reports it if no leader receives its votes.
+    let (ballot, chosen) = followed.into_iter().max()?;
+    let proposer = ballot.proposer.into();
+    let is_leading = votes_count.is_empty() || votes_count.contains(&true);
+    (is_leading && facts.unreached.contains(&proposer)).then_some((ballot, proposer, chosen))
+}
+
+/// Builds the status with a row for each of the `answers`. The numbers of tolerated failures are 0,
+/// until `Assessment::fill_in` sets them.
+fn tabulate(facts: &Facts, answers: Vec<(NodeId, String, Result<Status, String>)>) -> ClusterStatus {
+    let cluster = &facts.cluster;
+    let counted = || answers.iter().filter(|(node, ..)| !facts.foreign.contains(node));
     let statuses = || counted().filter_map(|(node, _, answer)| Some((*node, answer.as_ref().ok()?)));
     let leading = statuses().filter_map(|(node, status)| match status {
         Status::Proposer(status) if status.phase == PhaseName::Leading => {
@@ -303,7 +354,7 @@ fn assess_members(
         Status::Proposer(status) => status.heir,
         Status::Acceptor(_) | Status::Learner(_) => None,
     });
-    let leading = leading.max();
+    let leading = leading.chain(unreached_leader(facts)).max();
     let leader = leading.map(|(ballot, node, chosen)| Leader {
         proposer: node.to_string(),
         ballot: ballot.to_string(),
@@ -313,18 +364,11 @@ fn assess_members(
         let (NodeId::Acceptor(id), Status::Acceptor(status)) = (node, status) else { return None };
         Some((id, status))
     });
-    let mut clusters: BTreeMap<ClusterId, usize> = BTreeMap::new();
-    let mut unopened = Vec::new();
-    for (id, status) in formations.clone() {
-        match status.formation.cluster() {
-            Some(cluster) => *clusters.entry(cluster).or_default() += 1,
-            None => {
-                let prepared = !matches!(status.formation, Formation::Empty);
-                unopened.push(Unopened { id, prepared });
-            }
-        }
-    }
-    let cluster_id = clusters.iter().max_by_key(|(_, count)| **count).map(|(id, _)| *id);
+    let unopened = formations.clone().filter(|(_, status)| status.formation.cluster().is_none());
+    let unopened = Vec::from_iter(
+        unopened.map(|(id, status)| Unopened { id, prepared: !matches!(status.formation, Formation::Empty) }),
+    );
+    let cluster_id = facts.cluster_id();
     let open: Vec<_> = formations
         .filter(|(_, status)| cluster_id.is_some() && status.formation.cluster() == cluster_id)
         .collect();
@@ -339,14 +383,14 @@ fn assess_members(
         &cluster.quorums,
         &voters,
         &unopened,
+        topology::acceptors(&facts.unreached).count(),
         leader.is_some(),
         Deployment::of(&cluster.name),
     );
     if let Some((_, leader, _)) = leading {
-        let peers = unreached_by(leader);
-        let unreached =
-            Vec::from_iter(voters.iter().map(|it| it.id).filter(|id| peers.contains(&(*id).into())));
-        acceptors.discount(&cluster.quorums, &voters, &unreached, &leader.to_string());
+        let peers = Vec::from_iter(facts.reports.get(&leader).into_iter().flat_map(topology::unreached));
+        let lost = voters.iter().filter(|it| peers.contains(&it.id.into()));
+        acceptors.waiting.extend(lost.map(|it| format!("the leader {leader} doesn't reach {}", it.id)));
     }
     let floor = open.iter().map(|(_, status)| status.floor).max().unwrap_or(Slot::ZERO);
     let holders: Vec<_> = statuses()
@@ -434,7 +478,7 @@ fn state(cluster: &Cluster, node: NodeId, status: &Status, chosen: u64) -> State
 
 fn transfer(SnapshotProgress { from, slot, bytes }: &SnapshotProgress) -> String {
     match (from, slot) {
-        (None, _) => "needs a snapshot, and no learner that could give one is connected".into(),
+        (None, _) => "needs a snapshot, but no learner that could send one is connected".into(),
         (Some(from), None) => format!("asks {from} for a snapshot"),
         (Some(from), Some(slot)) => {
             format!("fetches the snapshot of slot {slot} from {from}, {} MiB so far", bytes >> 20)
@@ -482,7 +526,7 @@ impl std::fmt::Display for State {
                     write!(f, ", no room for checkpoints")?;
                 }
                 if *in_doubt {
-                    write!(f, ", in doubt: answers nobody")?;
+                    write!(f, ", in doubt: it suspects divergence and serves no clients")?;
                 }
                 transfer.as_ref().map_or(Ok(()), |transfer| write!(f, ", {transfer}"))
             }

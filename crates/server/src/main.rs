@@ -8,11 +8,12 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, Parser};
-use synod_console::cluster::{ClusterFileError, ClusterFlags, check_listen};
+use synod_console::cluster::{ClusterFileError, ClusterFlags};
 use synod_console::{local_cluster, log};
 use synod_daemon::{Failure, LogFormat};
 use synod_gateway::composition::{
-    self, Directories, Engine, HostRoles, RoleFinder, Selection, ServerPlan, run_program, stop_request,
+    self, Directories, Engine, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan, run_program,
+    stop_request,
 };
 use synod_gateway::like_etcd;
 use synod_gateway::settings::Settings;
@@ -102,8 +103,9 @@ fn main() -> ExitCode {
         }
 
         if flags.check_config {
-            let (cluster, settings) = flags.load()?;
-            flags.plan(&cluster, &settings, flags.finder(&cluster).await.roles()?)?;
+            let (cluster, settings, _) = flags.load()?;
+            let plan = flags.plan(&cluster, &settings, flags.finder(&cluster).await.roles()?)?;
+            plan.check_advertised_hosts()?;
             info!("the configuration is valid");
             return Ok(());
         }
@@ -112,7 +114,14 @@ fn main() -> ExitCode {
         // `_claim` lives.
         let _claim =
             if flags.cluster.cluster.is_none() { Some(flags.use_local_cluster().await?) } else { None };
-        let (cluster, settings) = flags.load()?;
+        let (cluster, settings, overrides) = flags.load()?;
+        let _check = ServerFlags {
+            cluster: flags.cluster.clone(),
+            overrides,
+            selection: flags.selection.clone(),
+            directories: flags.directories(),
+        }
+        .register_check();
         let finder = flags.finder(&cluster).await;
         let stop = stop_request(flags.lifeline)?;
         composition::serve_found_roles(finder, move |found| flags.plan(&cluster, &settings, found), stop)
@@ -179,8 +188,8 @@ impl Flags {
     }
 
     /// Loads the cluster file with the overrides from flags and environment variables, and applies
-    /// its process-wide settings.
-    fn load(&self) -> Result<(Cluster, FileSettings)> {
+    /// its process-wide settings. Also returns those overrides.
+    fn load(&self) -> Result<(Cluster, FileSettings, Vec<Override>)> {
         let command = Flags::command();
         let variables = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str());
         let known: BTreeSet<String> = variables.chain(["SYNOD_ENDPOINTS"]).map(Into::into).collect();
@@ -197,33 +206,26 @@ impl Flags {
         synod_daemon::fit_to_memory(&mut cluster, &settings);
         synod_daemon::warn_of_settings(&cluster, &settings, &unknown);
         synod_console::request_log::SlowLog::configure(&settings);
-        synod_daemon::track_cluster_file(&self.cluster, overrides, &cluster);
-        Ok((cluster, settings))
+        Ok((cluster, settings, overrides))
     }
 
-    async fn finder(&self, cluster: &Cluster) -> RoleFinder {
-        let directories = Directories {
+    fn directories(&self) -> Directories {
+        Directories {
             data: self.data_dir.clone(),
             acceptor: self.acceptor_dir.clone(),
             learner: self.learner_dir.clone(),
-        };
-        RoleFinder::new(cluster.clone(), self.selection.clone(), directories).await
+        }
+    }
+
+    async fn finder(&self, cluster: &Cluster) -> RoleFinder {
+        RoleFinder::new(cluster.clone(), self.selection.clone(), self.directories()).await
     }
 
     /// Checks the listen addresses and certificates of the roles that were `found` for this host,
     /// and builds the server's plan.
     fn plan(&self, cluster: &Cluster, settings: &FileSettings, found: HostRoles) -> Result<ServerPlan> {
+        composition::check_roles(cluster, &found)?;
         let HostRoles { roles, gateway } = found;
-        for role in &roles {
-            check_listen(cluster, &role.listen)?;
-            synod_link::certificate_expiry(cluster, role.node)?;
-        }
-        if let Some(address) = &gateway {
-            if cluster.gateway_tls.is_none() {
-                check_listen(cluster, address)?;
-            }
-            synod_link::check_gateway_credentials(cluster)?;
-        }
 
         // In a cluster with TLS, forming the cluster requires a client certificate. If this server
         // has none, it leaves the formation to another server.

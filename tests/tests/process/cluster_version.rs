@@ -156,7 +156,7 @@ async fn admits_its_release_until_it_is_upgraded(version: u32, protocol: u32) {
         &daemons,
         &["status"],
         0,
-        &[&format!("cluster version {version}"), "raises it to 6, which adds: "],
+        &[&format!("cluster version {version}"), "raises the version to 6, which adds: "],
     );
 
     expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 6"]);

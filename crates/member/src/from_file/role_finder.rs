@@ -131,7 +131,7 @@ impl RoleFinder {
         Ok(found)
     }
 
-    fn select(&self) -> Result<HostRoles, Failure> {
+    pub(super) fn select(&self) -> Result<HostRoles, Failure> {
         let is_own = |address: &str| self.own.contains(host(address));
         let (nodes, gateway) =
             self.selection.select(&self.cluster, is_own, |address| self.is_resolved(address))?;

@@ -1,6 +1,6 @@
 //! Implements `--check-config`, which tests whether a member would start with the given etcd flags.
 //! The checks open no port and write no file, so they can run before a migration, while etcd still
-//! serves.
+//! serves. A running member repeats them to find out whether it could restart.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -43,6 +43,43 @@ pub fn check(config: &MemberConfig) -> Result<Cluster> {
     let Membership { record, origin } = expected_membership(config, &path)?;
     info!(members = record.known.list.members.len(), "checks the member {:?} {origin}", record.own().name);
     check_member(config, path, record).with_context(|| format!("checked {origin}"))
+}
+
+/// The settings that tie a configuration to a running member.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Identity {
+    data_dir: PathBuf,
+    peer_urls: Vec<String>,
+}
+
+impl Identity {
+    /// The identity of a member that starts with `config`.
+    pub fn of(config: &MemberConfig) -> Identity {
+        Identity { data_dir: config.data_dir.clone(), peer_urls: config.peer_urls.clone() }
+    }
+}
+
+/// Checks whether the `running` member would start again with `config`, as the same member.
+///
+/// # Errors
+/// If it would refuse to start, or if its peers wouldn't find or accept it.
+#[doc(hidden)]
+pub fn check_restart(config: &MemberConfig, running: &Identity) -> Result<()> {
+    let MemberConfig { data_dir, peer_urls, .. } = config;
+    ensure!(*data_dir == running.data_dir, "its data directory has changed to {}", data_dir.display());
+    check_directory(data_dir)?;
+
+    let path = data_dir.join("member");
+    let record = Record::read(&path)?.or(Record::read(data_dir)?);
+    let record = record.with_context(|| format!("member.json is missing from {}", path.display()))?;
+    ensure!(
+        *peer_urls == running.peer_urls || *peer_urls == record.own().peer_urls || record.is_sole_voter(),
+        "its peer URLs have changed to {}, but the member list has {}",
+        peer_urls.join(","),
+        record.own().peer_urls.join(",")
+    );
+    check_member(config, path, record).map(drop)
 }
 
 fn check_member(config: &MemberConfig, path: PathBuf, record: Record) -> Result<Cluster> {

@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use synod_operator::text::excerpt;
@@ -65,11 +66,11 @@ pub(super) struct FlagTexts(BTreeMap<String, Setting>);
 impl FlagTexts {
     /// Reads all sources. Arguments override environment variables. As in etcd, a config file
     /// replaces both, except for `OWN_FLAGS`. Also returns the warnings about settings that are
-    /// ignored.
+    /// ignored, and the path of the config file.
     pub(super) fn read(
         arguments: &[String],
         variables: impl Iterator<Item = (String, String)>,
-    ) -> Result<(FlagTexts, Vec<String>)> {
+    ) -> Result<(FlagTexts, Vec<String>, Option<PathBuf>)> {
         let mut flags = FlagTexts::default();
         let mut unknown = Vec::new();
         let mut warnings = Vec::new();
@@ -114,12 +115,14 @@ impl FlagTexts {
             }
         }
 
+        let mut config_path = None;
         if let Some(Setting { text: path, .. }) = flags.0.remove("config-file") {
             let file = yaml::read_text(&path).and_then(|text| FlagTexts::parse_file(&text, &mut warnings));
             let mut file = file.with_context(|| format!("--config-file {path}"))?;
             // Ignore `check-config` in the file, where it would keep the member from ever starting.
             unknown.extend(file.0.remove_entry(CHECK_CONFIG).map(|(name, _)| name));
             file.0.extend(OWN_FLAGS.into_iter().filter_map(|name| flags.0.remove_entry(name)));
+            config_path = Some(PathBuf::from(&path));
 
             let mut lost = std::mem::replace(&mut flags, file).0;
             lost.retain(|name, value| flags.0.get(name) != Some(value));
@@ -167,7 +170,7 @@ impl FlagTexts {
         if !unknown.is_empty() {
             warnings.push(format!("ignores what is no flag of etcd's: {unknown:?}"));
         }
-        Ok((flags, warnings))
+        Ok((flags, warnings, config_path))
     }
 
     /// Checks whether `name` is an obsolete security setting that can safely be ignored. If the
@@ -415,6 +418,7 @@ mod tests {
             line.split(' ').map(String::from).partition(|word| word.starts_with("ETCD"));
         let variables = variables.iter().filter_map(|one| one.split_once('='));
         FlagTexts::read(&arguments, variables.map(|(name, value)| (name.into(), value.into())))
+            .map(|(texts, warnings, _)| (texts, warnings))
     }
 
     fn parse_file(text: &str) -> Result<FlagTexts> {

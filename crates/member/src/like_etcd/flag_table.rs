@@ -125,6 +125,9 @@ macro_rules! table {
             pub insecure: Switch,
             /// Synod's own flag that validates the configuration instead of starting.
             pub check_config: Switch,
+            /// The config file from which the flags were read.
+            #[doc(hidden)]
+            pub config_path: Option<std::path::PathBuf>,
             /// Synod's own flag that enables automatic disk replacement.
             pub(super) heal_after: Option<String>,
             /// The argument, environment variable or config file line that set each etcd flag, for

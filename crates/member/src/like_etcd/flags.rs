@@ -15,12 +15,13 @@ impl Flags {
         arguments: &[String],
         variables: impl Iterator<Item = (String, String)>,
     ) -> Result<(Flags, Vec<String>)> {
-        let (texts, mut warnings) = FlagTexts::read(arguments, variables)?;
+        let (texts, mut warnings, config_path) = FlagTexts::read(arguments, variables)?;
 
         let mut flags = Flags::parse(|name| texts.given(name))?;
         let switch = |name| texts.given(name).map_or(Ok(Switch::default()), Switch::parse);
         flags.insecure = switch(INSECURE)?;
         flags.check_config = switch(CHECK_CONFIG)?;
+        flags.config_path = config_path;
         flags.heal_after = texts.get(HEAL_AFTER).map(Into::into);
         flags.meaningless = texts.meaningless().map(|(name, why)| (name.into(), why)).collect();
         flags.check_protections(&texts)?;

@@ -17,7 +17,7 @@ use synod_protocol::{Cluster, NodeId};
 use tokio::time::timeout;
 
 use super::SHORT_TIMEOUT;
-use crate::gateway_cards::running_gateways;
+use crate::gateway_cards::known_gateways;
 use crate::scoped_cluster::ScopedCluster;
 
 /// The host of `host:port`.
@@ -78,7 +78,7 @@ pub async fn current_gateways(file: &Cluster, current: &Cluster) -> Vec<String> 
     let located = join_all(file.gateways.iter().cloned().map(locate)).await;
     let mut entries = Vec::from_iter(located.into_iter().flatten());
 
-    let cards = running_gateways(&ScopedCluster::of(current)).await;
+    let cards = known_gateways(&ScopedCluster::of(current)).await.running;
     for urls in BTreeSet::from_iter(cards.into_iter().map(|card| card.client_urls)) {
         entries.extend(missing_entry(file, current, &entries, &urls));
     }

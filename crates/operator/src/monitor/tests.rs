@@ -256,16 +256,16 @@ fn what_doesnt_work_is_said_with_what_to_do() {
     fake.down = [3, 4, 5].map(|id| AcceptorId(id).into()).to_vec();
     fake.leader = None;
     fake.rounds(4);
-    let reason = "3 of 5 acceptors are needed, and 2 can vote. Start a3, a4 or a5.";
+    let reason = "3 of 5 acceptors are needed, and 2 can vote. Start a3, a4 or a5; if that data is lost permanently, see `synod admin recover`.";
     assert_eq!(verdict(&fake.dashboard()), (Severity::Bad, "Nothing can be written.", reason));
     fake.down = vec![LearnerId(1).into()];
     fake.leader = Some((2, 6));
     fake.rounds(1);
-    let reason = "1 learner is needed. Start l1.";
+    let reason = "No learner is serving. Start l1.";
     assert_eq!(verdict(&fake.dashboard()), (Severity::Bad, "Nobody can answer clients.", reason));
     fake.down = fake.samples.processes.keys().copied().collect();
     fake.rounds(1);
-    let reason = "Is the cluster started? a1 at 127.0.0.1:7101: connection refused.";
+    let reason = "No process answers (a1 at 127.0.0.1:7101: connection refused). Check that the cluster is started, and that this machine can reach it.";
     assert_eq!(verdict(&fake.dashboard()), (Severity::Bad, "Nobody answers.", reason));
 }
 

@@ -9,6 +9,7 @@ use futures::future::join_all;
 use serde::Deserialize;
 use synod_protocol::{AcceptorId, LearnerId, Roster};
 
+use super::problem::embedded;
 use super::query_process;
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
@@ -40,7 +41,7 @@ async fn trouble(cluster: &ScopedCluster, member: &Member) -> Option<(String, St
     let cluster = cluster.with_node(learner.into(), url.rsplit("://").next()?.trim_end_matches('/'));
     let answer = async { query_process(cluster.connect(learner.into(), STATUS_TIMEOUT).await?).await };
     let why = match answer.await {
-        Ok(answer) if member.is_learner => answer.report?.troubles.first()?.reason.clone(),
+        Ok(answer) if member.is_learner => embedded(&answer.report?.troubles.first()?.reason),
         Ok(_) => "it was added, and has no vote yet".into(),
         Err(_) => format!(
             "it was added, and doesn't answer: start it, correct its URL with `etcdctl member update`, or run `etcdctl member remove {:x}`",

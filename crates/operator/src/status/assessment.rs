@@ -18,13 +18,14 @@ use super::ClusterStatus;
 use super::facts::Facts;
 use super::hosts::hosts;
 use super::problem::{Impact, Problem, ProblemKind, join_names, names};
-use super::topology::{Nodes, Topology, acceptors, learners, proposers};
+use super::topology::{Nodes, Topology, acceptors, failed_trials, learners, proposers};
 
 /// The state of a cluster as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Assessment {
-    /// Whether linearizable reads succeed.
+    /// Whether linearizable reads succeed. This and `writes` presume that the `unreached` members
+    /// work.
     pub reads: bool,
     /// Whether writes succeed.
     pub writes: bool,
@@ -43,10 +44,16 @@ pub struct Assessment {
     /// The processes whose release is too old to report whether their cluster files and
     /// certificates are usable.
     pub unknown: Vec<String>,
+    /// The members that don't answer this command, but that the other members don't report as down.
+    pub unreached: Vec<String>,
     /// The members that are doing their job, which excludes acceptors with a full disk. During a
     /// partition, only the members on the first of the `sides` count.
     #[serde(skip)]
     pub active: Nodes,
+    /// How many more acceptors the quorum can lose. It differs from `spare.acceptors` only if no
+    /// proposer or no learner is up, because the cluster then tolerates no failure at all.
+    #[serde(skip)]
+    spare_votes: usize,
 }
 
 /// How many more failures of each kind the cluster tolerates. Each number assumes that there are no
@@ -80,7 +87,13 @@ impl Assessment {
         let mut problems = service.outages;
         problems.extend(link_problems(facts, &topology, &sides));
         problems.extend(member_problems::find(facts, &table));
-        problems.extend(facts.background.problems.iter().cloned());
+
+        // If a server is down, that explains why its gateway doesn't answer.
+        let down = names(facts.down());
+        let is_explained = |problem: &Problem| {
+            problem.kind == ProblemKind::Gateway && problem.nodes.iter().any(|node| down.contains(node))
+        };
+        problems.extend(facts.background.problems.iter().filter(|it| !is_explained(it)).cloned());
         problems.sort_by_key(|problem| (problem.impact, problem.kind));
 
         let members = facts.members();
@@ -94,7 +107,14 @@ impl Assessment {
             hosts: (!hosts.is_empty()).then(|| topology.tolerance(distinct_hosts.into_iter().cloned())),
         };
 
-        let up = &members - &facts.down();
+        let running = &members - &facts.down();
+        let spare_votes = if proposers(&running).next().is_some() && learners(&running).next().is_some() {
+            spare.acceptors
+        } else {
+            topology.margin(acceptors(&members).map(alone), &|lost| topology.keeps_quorum(lost))
+        };
+
+        let up = facts.answering();
         let dispensable =
             hosts.iter().filter(|(_, roles)| !roles.is_disjoint(&up) && topology.survives(roles));
         let is_unknown = |node: &&NodeId| facts.reports.get(node).is_none_or(|report| report.files.is_none());
@@ -107,7 +127,9 @@ impl Assessment {
             sides: sides.iter().map(names).collect(),
             problems,
             unknown: names(up.iter().filter(is_unknown)),
+            unreached: names(&facts.unreached),
             active,
+            spare_votes,
         }
     }
 
@@ -121,22 +143,24 @@ impl Assessment {
         self.problems.first().filter(|problem| problem.impact == Impact::Outage)
     }
 
-    /// Corrects the numbers of tolerated failures in `table`. The table has considered each role on
-    /// its own, so its numbers may be higher than those of this assessment.
-    pub(super) fn limit(&self, facts: &Facts, table: &mut ClusterStatus) {
-        // If no proposer or no learner runs, the cluster is down, so `spare.acceptors` is 0 however
-        // many acceptors run. Keep the table's number in that case, so that it still shows how many
-        // acceptors the quorum can lose.
-        let up = &facts.members() - &facts.down();
-        if proposers(&up).next().is_some() && learners(&up).next().is_some() {
-            table.acceptors.more_failures = table.acceptors.more_failures.min(self.spare.acceptors);
+    /// Which requests fail during an outage.
+    pub(super) fn failing(&self) -> &'static str {
+        match (self.reads, self.writes) {
+            (true, _) => "writes",
+            (false, true) => "reads",
+            (false, false) => "reads and writes",
         }
-        table.learners.more_failures = table.learners.more_failures.min(self.spare.learners);
+    }
+
+    /// Sets the numbers of tolerated failures in `table`.
+    pub(super) fn fill_in(&self, table: &mut ClusterStatus) {
+        table.acceptors.more_failures = self.spare_votes;
+        table.learners.more_failures = self.spare.learners;
     }
 }
 
-/// Reports the partition into `sides`, if any, and the broken links that the partition doesn't
-/// explain.
+/// Reports the partition into `sides`, if any, the broken links that the partition doesn't
+/// explain, and the links that couldn't be connected again.
 fn link_problems(facts: &Facts, topology: &Topology<'_>, sides: &[Nodes]) -> Vec<Problem> {
     const REMEDY: &str = "check the network and the firewalls";
     let hosts = hosts(&facts.cluster, &facts.reports);
@@ -152,16 +176,29 @@ fn link_problems(facts: &Facts, topology: &Topology<'_>, sides: &[Nodes]) -> Vec
 
     let is_within_side = |(a, b): &(NodeId, NodeId)| sides.iter().all(|it| it.contains(a) == it.contains(b));
     let cuts = Vec::from_iter(topology.cuts().filter(is_within_side));
-    if !cuts.is_empty() {
-        // Broken links are normally only a warning, so that a rolling restart may continue. They
-        // are unhealthy if, because of them, the cluster no longer survives the loss of some member
-        // or host.
-        let intact = topology.without_cuts();
-        let mut losses =
-            facts.members().into_iter().map(|node| Nodes::from([node])).chain(hosts.into_values());
-        let matters = losses.any(|lost| intact.survives(&lost) && !topology.survives(&lost));
-        let impact = if matters { Impact::Unhealthy } else { Impact::Warning };
+    let mut trials = failed_trials(&facts.reports);
+    trials.retain(|(node, trial)| topology.is_fragile(*node, trial.peer));
+    if cuts.is_empty() && trials.is_empty() {
+        return problems;
+    }
 
+    // Such links are normally only a warning, so that a rolling restart may continue. They are
+    // unhealthy if, because of them, the cluster no longer survives the loss of some member or
+    // host.
+    let intact = topology.without_cuts();
+    let mut losses = facts.members().into_iter().map(|node| Nodes::from([node])).chain(hosts.into_values());
+    let matters = losses.any(|lost| intact.survives(&lost) && !topology.survives(&lost));
+    let impact = if matters { Impact::Unhealthy } else { Impact::Warning };
+
+    if let Some((node, example)) = trials.first() {
+        let links = names(trials.iter().map(|(node, trial)| format!("{node}-{}", trial.peer))).join(", ");
+        let text = format!("these links work, but couldn't be connected again: {links} ({node}: {example})");
+        let ends = Nodes::from_iter(trials.iter().flat_map(|(node, trial)| [*node, trial.peer]));
+        let remedy = "check the certificates, DNS and firewalls at both ends before you restart a member";
+        problems.push(ProblemKind::Reconnect.at(impact, text).of(ends).fixed_by(remedy));
+    }
+
+    if !cuts.is_empty() {
         let text = format!(
             "these links are broken: {}",
             names(cuts.iter().map(|(a, b)| format!("{a}-{b}"))).join(", ")
@@ -183,16 +220,13 @@ impl Display for Assessment {
             (Some(more), _) => writeln!(f, "hosts      {more} more hosts may fail")?,
         }
 
-        let failing = match (self.reads, self.writes) {
-            (true, _) => "writes",
-            (false, true) => "reads",
-            (false, false) => "reads and writes",
-        };
+        let failing = self.failing();
         for problem in &self.problems {
             use ProblemKind::*;
             match (problem.kind, problem.impact) {
                 // The processes' rows and other summary lines already show these problems.
                 (NoAnswer | NotFormed | Loading | Down | BrokenLinks | Lagging | Member, _) => {}
+                (Unreached, _) => writeln!(f, "unknown    {problem}")?,
                 (Partition, _) => writeln!(f, "cut        {problem}")?,
                 (_, Impact::Outage) => writeln!(f, "outage     {failing} fail: {problem}")?,
                 (_, Impact::Unhealthy) => writeln!(f, "unhealthy  {problem}")?,

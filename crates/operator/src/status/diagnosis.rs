@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
+use synod_link::FailedTrial;
 use synod_protocol::cluster::Protection;
 use synod_protocol::scrub::ScrubReport;
 use synod_protocol::{Cluster, HealthReport, MemoryReport, NodeId, Site, Symptom};
@@ -108,7 +109,7 @@ impl Diagnosis {
                     (Some(peer), _) if !links.insert((node.min(peer), node.max(peer))) => continue,
                     (_, Symptom::SlowPeer { peer, round_trip_ms, usual_ms }) => {
                         format!(
-                            "link {node}-{peer}: a round trip takes {round_trip_ms} ms, usually {usual_ms}"
+                            "link {node}-{peer}: a round trip takes {round_trip_ms} ms, usually {usual_ms} ms"
                         )
                     }
                     (Some(peer), _) => match [node, peer].map(|end| server_of(cluster, end, |_| true)) {
@@ -149,7 +150,9 @@ impl Diagnosis {
             } else if topology.without_cuts().survives(&lost) {
                 Some("links between the other members are cut")
             } else {
-                Some("stale cluster files or an unfinished membership change depend on it")
+                Some(
+                    "the other members need it, because of stale cluster files or an unfinished membership change",
+                )
             }
         };
         let usable = &topology.members.reliable - &topology.members.full;
@@ -163,7 +166,8 @@ impl Diagnosis {
 
         let mut warnings = BTreeMap::<_, Vec<_>>::new();
         for (node, report) in reports {
-            for warning in &report.warnings {
+            // The assessment reports the failed trial handshakes together, as one problem.
+            for warning in report.warnings.iter().filter(|it| FailedTrial::from_warning(it).is_none()) {
                 warnings.entry(warning.clone()).or_default().push(node.to_string());
             }
         }
@@ -210,7 +214,7 @@ impl Diagnosis {
     /// from memory to the on-disk storage engine.
     pub(super) fn write_memory(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let uses = Vec::from_iter(self.memory.iter().map(|(learner, memory)| {
-            let moving = if memory.is_moving { " and moves to the disk engine" } else { "" };
+            let moving = if memory.is_moving { " and is moving to the disk engine" } else { "" };
             format!("{learner} uses {} of {} MiB{moving}", memory.used_bytes >> 20, memory.limit_bytes >> 20)
         }));
         if !uses.is_empty() {

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use synod_protocol::advice::Deployment;
+use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::message::{Formation, PhaseName, Promise, ProposerStatus, Status};
 use synod_protocol::{AcceptorId, DiskPositions, NodeId, Rosters, Slot, Voter};
 
@@ -19,11 +19,54 @@ use crate::scoped_cluster::ScopedCluster;
 /// Each process with its status.
 type Answers = [(NodeId, Result<Status, String>)];
 
+/// Evidence that votes have been lost.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Sign {
+    /// The acceptor runs with another disk than the one in the roster.
+    OtherDisk(AcceptorId),
+    /// The acceptor's journal had `reached` a later record than it has `now`.
+    RolledBack { acceptor: AcceptorId, reached: u64, now: u64 },
+    /// The process has a `slot` beyond the last one that the leader has `chosen`.
+    AheadOfLeader { slot: Slot, chosen: Slot },
+}
+
+impl Sign {
+    /// The text for the process's row. An acceptor can be replaced only if the others have a
+    /// quorum. Otherwise its disk must be kept, because a recovery may need it.
+    pub(super) fn worded(self, deployment: Deployment, has_quorum: bool) -> String {
+        let recover = Remedy::Recover.worded(deployment);
+        let (fact, remedy) = match self {
+            Sign::OtherDisk(acceptor) => (
+                "its disk isn't a member yet".into(),
+                format!("mount its old disk, or if that is lost, run {}", deployment.replacement(acceptor)),
+            ),
+            Sign::RolledBack { acceptor, reached, now } => (
+                format!("its disk was rolled back from record {reached} to {now}"),
+                format!("give it an empty directory, and run {}", deployment.replacement(acceptor)),
+            ),
+            Sign::AheadOfLeader { slot, chosen } => {
+                return format!(
+                    "it has slot {slot}, but the leader has chosen only {chosen}, so other acceptors were rolled back: \
+                     stop all processes, and {recover}"
+                );
+            }
+        };
+
+        if has_quorum {
+            format!("{fact}: {remedy}")
+        } else {
+            format!(
+                "{fact}: keep its directory and start the other acceptors, or if their data is lost, {recover}"
+            )
+        }
+    }
+}
+
 /// The results of examining the acceptors' disks.
 #[derive(Clone, Debug)]
 pub(super) struct Disks {
-    /// A description of the problem of each affected process, by the name of the process.
-    pub(super) signs: BTreeMap<String, String>,
+    /// The problem of each affected process.
+    pub(super) signs: BTreeMap<NodeId, Sign>,
     /// The newest rosters that any acceptor has recorded.
     pub(super) rosters: Rosters,
     /// The acceptors that answer, with their disks. This includes the acceptors of a next roster,
@@ -56,23 +99,19 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
         }
 
         let sign = if rosters.now.disks.get(&id).is_some_and(|member| *member != own.disk.id) {
-            format!(
-                "its disk isn't a member yet; {} needs a quorum of the others",
-                Deployment::of(&cluster.name).replacement(id)
-            )
+            Sign::OtherDisk(id)
         } else if known.rolled_back_from(own.disk).is_some()
             && let Some(again) = self::acceptor_states(cluster, vec![id]).await.remove(&id)
             && let Some(reached) = known.rolled_back_from(again.disk)
         {
             voters.retain(|(voter, _)| *voter != id);
-            let now = again.disk.position;
-            format!("its disk was rolled back from record {reached} to {now}: give it an empty directory")
+            Sign::RolledBack { acceptor: id, reached, now: again.disk.position }
         } else {
             continue;
         };
 
         status.formation = Formation::Empty;
-        signs.insert(id.to_string(), sign);
+        signs.insert(id.into(), sign);
     }
 
     let mut rosters = Rosters::default();
@@ -111,7 +150,7 @@ async fn acceptor_states(cluster: &ScopedCluster, ids: Vec<AcceptorId>) -> BTree
 
 /// Finds the processes that hold a slot beyond the leader's last slot. The leader would have
 /// learned of that slot in Phase 1, unless the acceptors of its quorum lost the slot in a rollback.
-async fn ahead_of_leader(cluster: &ScopedCluster, answers: &Answers) -> BTreeMap<String, String> {
+async fn ahead_of_leader(cluster: &ScopedCluster, answers: &Answers) -> BTreeMap<NodeId, Sign> {
     let leaders = answers.iter().filter_map(|(_, answer)| leading(answer.as_ref().ok()?));
     let Some(leader) = leaders.max_by_key(|leader| leader.ballot) else { return BTreeMap::new() };
     if signs_against(leader, answers).is_empty() {
@@ -128,8 +167,8 @@ fn leading(status: &Status) -> Option<&ProposerStatus> {
     }
 }
 
-/// Describes each process that has a later slot than `leader` can have chosen.
-fn signs_against(leader: &ProposerStatus, answers: &Answers) -> BTreeMap<String, String> {
+/// Finds each process that has a later slot than `leader` can have chosen.
+fn signs_against(leader: &ProposerStatus, answers: &Answers) -> BTreeMap<NodeId, Sign> {
     let statuses = || answers.iter().filter_map(|(node, answer)| Some((node, answer.as_ref().ok()?)));
     let is_newer = |status: &Status| match status {
         Status::Acceptor(status) => status.promised > leader.ballot,
@@ -149,13 +188,7 @@ fn signs_against(leader: &ProposerStatus, answers: &Answers) -> BTreeMap<String,
             Status::Proposer(_) => return None,
         };
         let chosen = leader.chosen;
-        (slot > chosen.plus(leader.in_flight)).then(|| {
-            let sign = format!(
-                "it has slot {slot}, but the leader has chosen only {chosen}: other acceptors were rolled back; stop all \
-                 processes, and see `synod admin recover`"
-            );
-            (node.to_string(), sign)
-        })
+        (slot > chosen.plus(leader.in_flight)).then_some((*node, Sign::AheadOfLeader { slot, chosen }))
     });
     signs.collect()
 }

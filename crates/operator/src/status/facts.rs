@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use synod_protocol::message::Status;
-use synod_protocol::{Cluster, HealthReport, NodeId, RoleProblem, TroubleKind};
+use synod_protocol::{Cluster, ClusterId, HealthReport, NodeId, RoleProblem, TroubleKind};
 
 use super::disks::Disks;
 use super::problem::Problem;
-use super::topology::{Abilities, Nodes, Topology, unreached};
+use super::topology::{Abilities, Nodes, Topology};
 use super::unfinished::UnfinishedChange;
-use super::{ClusterStatus, assess_members};
+use super::{ClusterStatus, tabulate, witnesses};
 
 /// The members' answers. Missing details are never treated as a problem, because they may not have
 /// been requested, or an older release may not report them.
@@ -28,6 +28,9 @@ pub struct Facts {
     pub(super) foreign: Nodes,
     /// The processes that don't take part in the cluster, although their status looks normal.
     pub(super) excluded: Nodes,
+    /// The members that don't answer this command, but that the other members don't report as down.
+    /// They are presumed to work, but the cluster isn't assumed to be able to depend on them.
+    pub(super) unreached: Nodes,
     pub(super) disks: Option<Disks>,
     pub(crate) background: Background,
 }
@@ -55,6 +58,7 @@ impl Facts {
             notes: BTreeMap::new(),
             foreign: Nodes::new(),
             excluded: Nodes::new(),
+            unreached: Nodes::new(),
             disks: None,
             background: Background::default(),
         }
@@ -62,9 +66,10 @@ impl Facts {
 
     /// Copies some facts from `full`, the result of a complete poll, because a monitor's frequent
     /// polls don't collect them. These facts are the processes of other clusters, the acceptors
-    /// with replaced or rolled-back disks, and any unfinished reconfiguration.
+    /// with replaced or rolled-back disks, the unreached members, and any unfinished
+    /// reconfiguration.
     pub(crate) fn add_identities(&mut self, full: &Facts) {
-        let has_sign = |node: &NodeId| full.disks.iter().any(|it| it.signs.contains_key(&node.to_string()));
+        let has_sign = |node: &NodeId| full.disks.iter().any(|it| it.signs.contains_key(node));
         for node in full.excluded.iter().filter(|node| full.foreign.contains(node) || has_sign(node)) {
             self.excluded.insert(*node);
             self.notes.extend(full.notes.get(node).map(|note| (*node, note.clone())));
@@ -72,6 +77,7 @@ impl Facts {
 
         self.foreign.clone_from(&full.foreign);
         self.disks.clone_from(&full.disks);
+        self.unreached = &full.unreached & &witnesses::unreached(self, &self.reports);
     }
 
     /// All acceptors, proposers and learners, without observers.
@@ -79,8 +85,29 @@ impl Facts {
         self.cluster.nodes().map(|(node, _)| node).collect()
     }
 
+    pub(super) fn answering(&self) -> Nodes {
+        self.members().into_iter().filter(|node| self.status(*node).is_some()).collect()
+    }
+
     pub(super) fn down(&self) -> Nodes {
-        self.members().into_iter().filter(|node| self.status(*node).is_none()).collect()
+        &(&self.members() - &self.answering()) - &self.unreached
+    }
+
+    /// The cluster to which most of the answering acceptors belong.
+    pub(super) fn cluster_id(&self) -> Option<ClusterId> {
+        let mut counts = BTreeMap::<ClusterId, usize>::new();
+        for answer in self.answers.values() {
+            if let Ok(Status::Acceptor(acceptor)) = answer
+                && let Some(cluster) = acceptor.formation.cluster()
+            {
+                *counts.entry(cluster).or_default() += 1;
+            }
+        }
+        counts.into_iter().max_by_key(|(_, count)| *count).map(|(id, _)| id)
+    }
+
+    fn unfinished_change(&self) -> Option<UnfinishedChange<'_>> {
+        self.disks.as_ref().and_then(|it| UnfinishedChange::of(&it.rosters, &it.voters))
     }
 
     pub(super) fn status(&self, node: NodeId) -> Option<&Status> {
@@ -91,7 +118,7 @@ impl Facts {
         self.reports.get(&node).is_some_and(|report| report.troubles.iter().any(|it| it.kind == kind))
     }
 
-    /// Whether `node` couldn't restart with its cluster file.
+    /// Whether `node` couldn't restart with its configuration.
     pub(super) fn has_unusable_file(&self, node: NodeId) -> bool {
         let files = self.reports.get(&node).and_then(|report| report.files.as_ref());
         files.is_some_and(|files| files.is_unusable)
@@ -102,8 +129,8 @@ impl Facts {
         self.reports.get(&node)?.scrub.as_ref()?.unrepaired.first()
     }
 
-    /// Builds the table that `synod status` prints. Its numbers of tolerated failures consider each
-    /// role on its own.
+    /// Builds the table that `synod status` prints. The assessment adds the numbers of tolerated
+    /// failures.
     pub(super) fn tabulate(&self) -> ClusterStatus {
         let rows = self.cluster.nodes().chain(self.cluster.observers()).map(|(node, address)| {
             (
@@ -112,12 +139,9 @@ impl Facts {
                 self.answers.get(&node).cloned().unwrap_or_else(|| Err("no answer".into())),
             )
         });
-        let unreached_by = |leader| self.reports.get(&leader).into_iter().flat_map(unreached).collect();
-        let mut status =
-            assess_members(&self.cluster, rows.collect(), unreached_by, |node| !self.foreign.contains(&node));
+        let mut status = tabulate(self, rows.collect());
 
-        if let Some(change) = self.disks.as_ref().and_then(|it| UnfinishedChange::of(&it.rosters, &it.voters))
-        {
+        if let Some(change) = self.unfinished_change() {
             change.amend(&mut status);
         }
         status.mismatch = self.mismatches * 2 > status.processes.len();
@@ -131,7 +155,7 @@ impl Facts {
             working,
             reliable: Nodes::new(),
             full: self.members().into_iter().filter(|node| self.is_full(*node)).collect(),
-            max_lost_acceptors: table.heir.map(|_| table.acceptors.more_failures),
+            max_lost_acceptors: table.heir.and(self.unfinished_change()).map(|it| it.spare_acceptors()),
         };
 
         let mut topology = Topology::new(&self.cluster, members, &self.reports);
@@ -150,9 +174,12 @@ impl Facts {
 
     /// Whether `node` would do its job at this moment, if its links worked.
     fn is_working(&self, node: NodeId, table: &ClusterStatus) -> bool {
-        let Some(status) = self.status(node) else { return false };
+        let Some(status) = self.status(node) else { return self.unreached.contains(&node) };
         let has_its_part = match (node, status) {
-            (NodeId::Acceptor(id), _) => self.cluster.quorums.acceptors().any(|voter| voter == id),
+            (NodeId::Acceptor(id), Status::Acceptor(acceptor)) => {
+                self.cluster.quorums.acceptors().any(|voter| voter == id)
+                    && acceptor.formation.cluster() == self.cluster_id()
+            }
             // A learner that is left behind (it needs slots below the floor) doesn't count. Compare
             // the slots here, because its status looks normal until it tries to fetch them.
             (_, Status::Learner(learner)) => learner.applied.next().0 >= table.learners.floor,
@@ -195,7 +222,8 @@ impl Facts {
                 let has_own_fault = is_unready && topology.reaches_quorum(node, &topology.members.working);
                 table.learners.holders.contains(&name) && !learner.full && !is_unreliable && !has_own_fault
             }
-            Some(Status::Proposer(_)) | None => true,
+            Some(Status::Proposer(_)) => true,
+            None => false,
         }
     }
 }

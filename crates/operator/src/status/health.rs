@@ -81,7 +81,7 @@ impl Display for Summary<'_> {
         match ends.first() {
             Some((end, id)) => {
                 let when = match end.checked_sub(now) {
-                    Some(left_s) => format!("ends in {}", in_days(left_s / DAY_S)),
+                    Some(left_s) => format!("expires in {}", in_days(left_s / DAY_S)),
                     None => "has expired".into(),
                 };
                 let links =
@@ -95,9 +95,9 @@ impl Display for Summary<'_> {
             ending.entry(end.checked_sub(now).map(|left| left / DAY_S)).or_default().push(owner);
         }
         for (days, owner) in ending {
-            let when = days.map_or("have expired".into(), |days| format!("end in {}", in_days(days)));
-            let advice = "renew them with `synod admin certificates`, or with whatever else issued them, and copy them. \
-                          A process's log names the certificate or authority";
+            let when = days.map_or("have expired".into(), |days| format!("expire in {}", in_days(days)));
+            let advice = "renew them with `synod admin certificates` or with their issuer, and copy them to the hosts. \
+                          Each process's log names the certificate or CA";
             writeln!(f, "warning    these certificates {when}: {}; {advice}", owner.join(", "))?;
         }
         for (warning, nodes) in &self.1.warnings {
@@ -106,7 +106,7 @@ impl Display for Summary<'_> {
         let fullest = all().filter_map(|(id, health)| Some((health.free_bytes?, id))).min();
         if let Some((free_bytes, full)) = fullest {
             let (syncs, gib) = (self.1.describe_syncs(), free_bytes as f64 / f64::from(1 << 30));
-            writeln!(f, "disks      {syncs}least room {gib:.1} GiB ({full})")?;
+            writeln!(f, "disks      {syncs}least free space {gib:.1} GiB ({full})")?;
         }
         super::scrubs::write(f, &self.1.scrubs, now)?;
         self.1.write_memory(f)

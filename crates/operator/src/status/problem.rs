@@ -49,7 +49,7 @@ pub enum ProblemKind {
     /// The members are split into sides without any link between them.
     Partition,
     /// Another cluster answers at an address that the command was given, in a cluster file or as an
-    /// endpoint.
+    /// endpoint. Or another cluster dials the members of this one.
     ForeignCluster,
     /// A certificate has expired, or its file can no longer be loaded.
     Certificate,
@@ -57,8 +57,14 @@ pub enum ProblemKind {
     Corruption,
     /// Members don't answer.
     Down,
+    /// Members don't answer this command, but the other members don't report them as down.
+    Unreached,
     /// Individual links are broken.
     BrokenLinks,
+    /// Open connections between members work, but new ones fail.
+    Reconnect,
+    /// A gateway that the cluster file lists doesn't answer.
+    Gateway,
     /// An acceptor lacks many chosen slots.
     Lagging,
     /// A member answers, but isn't doing its job, for instance because its disk is full.
@@ -106,6 +112,18 @@ impl Display for Problem {
         f.write_str(&self.text)?;
         self.remedy.iter().try_for_each(|remedy| write!(f, "; {remedy}"))
     }
+}
+
+/// Adapts a message from elsewhere, possibly from another release, for use inside the status. The
+/// result is one line, and lacks any closing advice to run `synod status`.
+pub(super) fn embedded(message: &str) -> String {
+    let mut text = message.replace("\nhint: ", "; ").replace('\n', " ");
+    if let Some((before, _)) = text.split_once("`synod status")
+        && let Some(end) = ["; ", ": "].into_iter().filter_map(|separator| before.rfind(separator)).max()
+    {
+        text.truncate(end);
+    }
+    text
 }
 
 pub(super) fn names(nodes: impl IntoIterator<Item = impl ToString>) -> Vec<String> {

@@ -29,7 +29,7 @@ impl ClusterStatus {
             // A caller that is refused learns nothing about the leader or the quorum.
             writeln!(
                 f,
-                "cluster    {}: this certificate or this cluster file doesn't match what runs",
+                "cluster    {}: this certificate or this cluster file doesn't match the running processes",
                 self.name
             )?;
             return self.rows(f);
@@ -42,16 +42,20 @@ impl ClusterStatus {
             None => writeln!(f, "leader     none answers")?,
         }
         if let Some(next_roster) = self.heir {
-            writeln!(f, "members    about to change, from number {} to {next_roster}", self.members)?;
+            writeln!(f, "members    about to change, from version {} to {next_roster}", self.members)?;
         }
         self.servers(f)?;
         let verdict =
             self.loss_of_acceptors().unwrap_or_else(|| self.acceptors.worded(Deployment::of(&self.name)));
         writeln!(f, "acceptors  {verdict}")?;
-        writeln!(f, "learners   {}", self.learners.verdict())?;
+        if self.learners.up == 0 && assessment.reads {
+            writeln!(f, "learners   none answers this machine")?;
+        } else {
+            writeln!(f, "learners   {}", self.learners.verdict())?;
+        }
         writeln!(f, "may lose   {}", self.spare_disks())?;
         if let Some(total) = self.total {
-            writeln!(f, "limit      {}", quota_usage(total))?;
+            writeln!(f, "limit      {}", describe_quota(total, readable_bytes))?;
         }
         write!(f, "{assessment}{diagnosis}{}{more}", Summary(self, diagnosis))?;
         self.rows(f)
@@ -68,8 +72,8 @@ impl ClusterStatus {
         let learner =
             self.processes.iter().find(has_data).filter(|_| empty.count() == self.acceptors.count)?;
         Some(format!(
-            "all acceptors are empty, but {} has a cluster's data: are their disks mounted? If they are lost, `synod admin recover --save \
-             FILE` saves what is left. A new cluster needs empty learners too",
+            "all acceptors are empty, but {} has a cluster's data: mount the acceptors' disks, or if they are lost, run \
+             `synod admin recover --save FILE` to save the remaining data. To form a new cluster instead, empty the learners too",
             learner.id
         ))
     }
@@ -99,7 +103,7 @@ impl ClusterStatus {
     fn rows(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         writeln!(f)?;
         let width = self.processes.iter().map(|process| process.address.len()).max().unwrap_or(0).max(7);
-        writeln!(f, "{:<4} {:<width$} {:<5} STATE", "NODE", "ADDRESS", "UP")?;
+        writeln!(f, "{:<4} {:<width$} {:<5} {:<9} DETAILS", "NODE", "ADDRESS", "UP", "STATE")?;
         for Process { id, address, up, trouble: problem, state, .. } in &self.processes {
             let up = if *up { "yes" } else { "no" };
             write!(f, "{id:<4} {address:<width$} {up:<5} ")?;
@@ -114,8 +118,25 @@ impl ClusterStatus {
 }
 
 /// Describes the usage of the storage quota.
-pub fn quota_usage(SizeQuota { most_bytes, bytes, is_counted }: SizeQuota) -> String {
+pub fn quota_usage(quota: SizeQuota) -> String {
+    describe_quota(quota, |bytes, most_bytes| format!("{bytes} of {most_bytes} bytes"))
+}
+
+fn describe_quota(
+    SizeQuota { most_bytes, bytes, is_counted }: SizeQuota,
+    share: fn(u64, u64) -> String,
+) -> String {
     let percent = u128::from(bytes) * 100 / u128::from(most_bytes.max(1));
-    let rest = if is_counted { "" } else { "; not all are counted yet" };
-    format!("{percent} % full: keys and values take {bytes} of {most_bytes} bytes{rest}")
+    let rest = if is_counted { "" } else { "; not all keys are counted yet" };
+    format!("{percent} % full: keys and values take {}{rest}", share(bytes, most_bytes))
+}
+
+/// Formats a part of a size in the unit that suits the whole.
+fn readable_bytes(part: u64, whole: u64) -> String {
+    let (unit, name) = match whole {
+        ..0x10_0000 => return format!("{part} of {whole} bytes"),
+        0x10_0000..0x4000_0000 => (f64::from(1 << 20), "MiB"),
+        0x4000_0000.. => (f64::from(1 << 30), "GiB"),
+    };
+    format!("{:.1} of {:.1} {name}", part as f64 / unit, whole as f64 / unit)
 }

@@ -44,6 +44,27 @@ pub(super) fn leading(round: u64, proposer: u16) -> Status {
     })
 }
 
+/// A learner that has applied and synced this slot.
+pub(super) fn learner(slot: u64) -> LearnerStatus {
+    LearnerStatus {
+        applied: Slot(slot),
+        known: Slot(slot),
+        chain: 255,
+        keys: 4,
+        bytes: 400,
+        sessions: 1,
+        waiting_reads: 0,
+        leader: ballot(5, 1),
+        synced: Slot(slot),
+        engine: "memory".into(),
+        full: false,
+        in_doubt: false,
+        transfer: None,
+        serving: None,
+        total: None,
+    }
+}
+
 /// All acceptors are up. Each lacks this many slots.
 fn lacking(slots: &[u64]) -> ClusterStatus {
     let cluster = cluster();
@@ -90,23 +111,7 @@ fn only_acceptors_that_hold_everything_count_for_what_may_fail() {
 /// The first acceptors answer with these formations. The others don't answer.
 fn assessed(formations: Vec<Formation>) -> ClusterStatus {
     let cluster = cluster();
-    let learner = LearnerStatus {
-        applied: Slot(12),
-        known: Slot(13),
-        chain: 255,
-        keys: 4,
-        bytes: 400,
-        sessions: 1,
-        waiting_reads: 0,
-        leader: ballot(5, 2),
-        synced: Slot(9),
-        engine: "memory".into(),
-        full: false,
-        in_doubt: false,
-        transfer: None,
-        serving: None,
-        total: None,
-    };
+    let learner = LearnerStatus { known: Slot(13), leader: ballot(5, 2), synced: Slot(9), ..learner(12) };
     let mut answers: BTreeMap<NodeId, Status> =
         (1..).zip(formations).map(|(id, formation)| (AcceptorId(id).into(), acceptor(formation))).collect();
     answers.insert(ProposerId(1).into(), leading(3, 1));
@@ -135,7 +140,7 @@ fn the_verdict_reports_how_many_more_acceptors_may_fail() {
     let strangers = assessed(vec![open(7), open(7), open(8), Formation::Empty]);
     assert_eq!(
         strangers.acceptors.verdict(),
-        "no quorum: 3 of 5 acceptors needed, 2 up; a4 isn't open: mount its disk; if the quorum's disks are lost, see `synod admin recover`"
+        "no quorum: 3 of 5 acceptors needed, 2 up; a4 isn't open, so it doesn't vote: mount its disk, or if too many disks are lost, see `synod admin recover`"
     );
 }
 
@@ -168,4 +173,15 @@ fn json_reports_the_same() {
     assert_eq!(json["processes"][0]["state"]["formation"], "open");
     assert_eq!(json["processes"][3]["trouble"], "connection refused");
     assert_eq!(json["processes"][7]["state"]["keys"], 4);
+}
+
+#[test]
+fn a_message_from_elsewhere_becomes_one_line_that_does_not_advise_the_status() {
+    for (message, expected) in [
+        ("it isn't open: `synod status` says what to do", "it isn't open"),
+        ("a: b\nhint: run `synod status` to see why", "a: b"),
+        ("it failed\nhint: mount the disk", "it failed; mount the disk"),
+    ] {
+        assert_eq!(embedded(message), expected);
+    }
 }

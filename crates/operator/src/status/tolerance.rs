@@ -1,9 +1,7 @@
-//! Fault tolerance: how many more processes the cluster can lose. This module does no I/O.
+//! The `acceptors` and `learners` parts of the status: what is up, what a quorum needs, and the
+//! text of both lines. This module does no I/O.
 //!
-//! This assumes the worst: the processes with the most data fail next. An acceptor counts if it is
-//! up, open in this cluster, in reach of the leader, and has nearly all chosen slots. If its disk
-//! is full, it can still help to elect a leader, but it can't vote on new slots.
-//! With flexible quorums, a new leader
+//! The numbers of tolerated failures come from the assessment. With flexible quorums, a new leader
 //! needs a Phase-1 quorum, which may be larger than the Phase-2 quorum that the present leader
 //! needs. Only learners have the slots that acceptors have dropped. So a learner counts if it has
 //! synced all of those (S8, S11).
@@ -81,31 +79,30 @@ pub struct LaggingAcceptor {
     pub slots: u64,
 }
 
-/// Computes the fault tolerance from the acceptors that answered: the open ones (`voters`), and the
-/// others.
+/// Describes the acceptors that answered: the open ones (`voters`), and the others. A further
+/// `unreached` acceptors are presumed to vote.
 pub(super) fn acceptors(
     quorums: &QuorumSystem,
     voters: &[OpenAcceptor],
     unopened: &[Unopened],
+    unreached: usize,
     has_leader: bool,
     deployment: Deployment,
 ) -> AcceptorTolerance {
     let (phase1, phase2) = (quorums.phase1(), quorums.phase2());
     let is_caught_up = |voter: &&OpenAcceptor| voter.lacks <= CAUGHT_UP_SLOTS;
-    let has_space = |voter: &&OpenAcceptor| !voter.full;
-    let caught_up = voters.iter().filter(is_caught_up).count();
-    let useful = voters.iter().filter(is_caught_up).filter(has_space).count();
-    let with_space = voters.iter().filter(has_space).count();
-    let electable = voters.len() >= phase1;
+    let with_space = voters.iter().filter(|voter| !voter.full).count() + unreached;
+    let electable = voters.len() + unreached >= phase1;
+    let quorum = with_space >= phase2 && (electable || has_leader);
     AcceptorTolerance {
         count: quorums.count(),
         needed: phase1.max(phase2),
         needed_to_choose: phase2,
         open: voters.len(),
         unformed: unopened.len(),
-        quorum: with_space >= phase2 && (electable || has_leader),
+        quorum,
         electable,
-        more_failures: SpareDisks::new(quorums, caught_up, useful, 0).acceptors,
+        more_failures: 0,
         behind: voters
             .iter()
             .filter(|voter| !is_caught_up(voter))
@@ -115,33 +112,25 @@ pub(super) fn acceptors(
         waiting: unopened
             .iter()
             .filter(|_| !voters.is_empty())
-            .map(|Unopened { id, prepared }| match prepared {
-                true => format!("{id} isn't open, {}", Remedy::FinishFormation.worded(deployment)),
-                // No acceptor can be admitted without a quorum.
-                false if voters.len() < phase2 || !(electable || has_leader) => {
-                    format!("{id} isn't open: mount its disk; if the quorum's disks are lost, see `synod admin recover`")
-                }
-                false => format!("{id} isn't open, see {}", deployment.replacement(*id)),
+            .map(|Unopened { id, prepared }| {
+                let remedy = if *prepared {
+                    Remedy::FinishFormation.worded(deployment)
+                } else if quorum {
+                    format!("mount its disk, or if that is lost, run {}", deployment.replacement(*id))
+                } else {
+                    // No acceptor can be admitted without a quorum.
+                    format!(
+                        "mount its disk, or if too many disks are lost, {}",
+                        Remedy::Recover.worded(deployment)
+                    )
+                };
+                format!("{id} isn't open, so it doesn't vote: {remedy}")
             })
             .collect(),
     }
 }
 
 impl AcceptorTolerance {
-    /// Stops counting on those of the `voters` that the `leader` doesn't reach.
-    pub(super) fn discount(
-        &mut self,
-        quorums: &QuorumSystem,
-        voters: &[OpenAcceptor],
-        unreached: &[AcceptorId],
-        leader: &str,
-    ) {
-        let (lost, reached): (Vec<OpenAcceptor>, Vec<_>) =
-            voters.iter().partition(|it| unreached.contains(&it.id));
-        self.more_failures = acceptors(quorums, &reached, &[], true, Deployment::default()).more_failures;
-        self.waiting.extend(lost.iter().map(|it| format!("the leader {leader} doesn't reach {}", it.id)));
-    }
-
     /// What `synod status` prints about the acceptors.
     pub fn verdict(&self) -> String {
         self.worded(Deployment::Daemons)
@@ -155,7 +144,7 @@ impl AcceptorTolerance {
                 format!("not formed: {unformed} of {count} acceptors wait for {}", deployment.founder())
             } else if open >= needed && !self.full.is_empty() {
                 format!(
-                    "nothing new can be chosen: {} ({needed_to_choose} of {count} with room needed, {open} up)",
+                    "nothing new can be chosen: {} ({needed_to_choose} of {count} with free space needed, {open} up)",
                     but.join("; ")
                 )
             } else if open >= needed {
@@ -171,6 +160,12 @@ impl AcceptorTolerance {
             );
         }
         match more_failures {
+            // The quorum includes acceptors that this command doesn't reach.
+            0 if open < needed => {
+                format!(
+                    "no more acceptor may fail, as far as is known: {needed} of {count} needed, {open} reached"
+                )
+            }
             0 => {
                 let but: String = but.iter().map(|problem| format!("{problem}; ")).collect();
                 format!("no more acceptor may fail: {but}{needed} of {count} acceptors needed, {open} up")
@@ -225,8 +220,8 @@ pub struct LearnerTolerance {
     pub more_failures: usize,
 }
 
-/// Computes the fault tolerance from the learners that answered. `floor` is the highest floor of
-/// the acceptors that answered.
+/// Describes the learners that answered. `floor` is the highest floor of the acceptors that
+/// answered.
 pub(super) fn learners(count: usize, answering: &[LearnerReport], floor: Slot) -> LearnerTolerance {
     let serving = answering.iter().filter(|learner| !learner.suspects_divergence);
     let up = serving.clone().count();
@@ -240,7 +235,7 @@ pub(super) fn learners(count: usize, answering: &[LearnerReport], floor: Slot) -
         // One more than may be lost of `count`: f_l + 1.
         needed_to_drop: count.saturating_sub(1) / 2 + 1,
         floor: floor.0,
-        more_failures: holders.len().min(up).saturating_sub(1),
+        more_failures: 0,
         holders,
     }
 }
@@ -252,10 +247,12 @@ impl LearnerTolerance {
         let mut text = match (up, holders.as_slice(), more_failures) {
             (0, _, _) => format!("none serves: 1 of {count} needed"),
             (_, [], _) => format!(
-                "none that answers has synced what acceptors dropped below slot {floor}; start the others with their data directories"
+                "none that answers has the slots below {floor}, which the acceptors have discarded; start the other learners with their data directories"
             ),
             (_, [only], _) if *up > 1 => {
-                format!("{only} may not fail: no other has synced what acceptors dropped below slot {floor}")
+                format!(
+                    "{only} may not fail: no other learner has the slots below {floor}, which the acceptors have discarded"
+                )
             }
             (_, _, 0) => "no more learner may fail".into(),
             (_, _, 1) => "1 more learner may fail".into(),
@@ -265,7 +262,8 @@ impl LearnerTolerance {
             text += &format!(" (1 of {count} needed, {up} up)");
         }
         if up < needed_to_drop && *up > 0 {
-            text += &format!("; acceptors keep everything until {needed_to_drop} are up");
+            text +=
+                &format!("; the acceptors can't truncate their logs until {needed_to_drop} learners are up");
         }
         text
     }

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
+use synod_link::FailedTrial;
 use synod_protocol::{Cluster, HealthReport, NodeId, Symptom};
 
 /// A peer with a round trip of this length or more counts as unreachable, because this is the
@@ -38,6 +39,22 @@ pub(super) fn unreached(report: &HealthReport) -> impl Iterator<Item = NodeId> {
     })
 }
 
+/// The trial handshakes that have failed, each with the member that has made it.
+pub(super) fn failed_trials(reports: &BTreeMap<NodeId, HealthReport>) -> Vec<(NodeId, FailedTrial)> {
+    let is_slow =
+        |node| reports.get(&node).is_some_and(|it| it.symptoms.iter().any(|it| it.peer().is_none()));
+    let mut failed = Vec::new();
+    for (&node, report) in reports {
+        for trial in report.warnings.iter().filter_map(|warning| FailedTrial::from_warning(warning)) {
+            // A slow disk or process at either end explains a timeout.
+            if trial.error.is_some() || !(is_slow(node) || is_slow(trial.peer)) {
+                failed.push((node, trial));
+            }
+        }
+    }
+    failed
+}
+
 /// What each member can contribute.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Abilities {
@@ -60,6 +77,8 @@ pub(super) struct Topology<'a> {
     /// The broken links between working members, with the lower ID first. A connection needs both
     /// directions, so a report from either end is enough.
     cuts: BTreeSet<(NodeId, NodeId)>,
+    /// The links that work, but whose connection couldn't be made again. The lower ID is first.
+    fragile: BTreeSet<(NodeId, NodeId)>,
     /// The pairs `(member, peer)` in which the member's cluster file lacks the peer's current
     /// address.
     unlisted: BTreeSet<(NodeId, NodeId)>,
@@ -78,7 +97,15 @@ impl<'a> Topology<'a> {
             cuts.extend(peers.map(|peer| (node.min(peer), node.max(peer))));
             unlisted.extend(report.files.iter().flat_map(|files| &files.unlisted).map(|peer| (node, *peer)));
         }
-        Topology { cluster, members, cuts, unlisted }
+
+        let links =
+            failed_trials(reports).into_iter().map(|(node, it)| (node.min(it.peer), node.max(it.peer)));
+        let fragile = links
+            .filter(|link| {
+                members.working.contains(&link.0) && members.working.contains(&link.1) && !cuts.contains(link)
+            })
+            .collect();
+        Topology { cluster, members, cuts, fragile, unlisted }
     }
 
     pub(super) fn cuts(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
@@ -86,7 +113,11 @@ impl<'a> Topology<'a> {
     }
 
     pub(super) fn without_cuts(&self) -> Self {
-        Topology { cuts: BTreeSet::new(), ..self.clone() }
+        Topology { cuts: BTreeSet::new(), fragile: BTreeSet::new(), ..self.clone() }
+    }
+
+    pub(super) fn is_fragile(&self, one: NodeId, other: NodeId) -> bool {
+        self.fragile.contains(&(one.min(other), one.max(other)))
     }
 
     fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
@@ -109,11 +140,24 @@ impl<'a> Topology<'a> {
         acceptors(alive).filter(votes).count() >= self.cluster.quorums.phase2()
     }
 
+    /// Whether a quorum of reliable acceptors would be left without the members that are `lost`.
+    pub(super) fn keeps_quorum(&self, lost: &Nodes) -> bool {
+        let Abilities { reliable, full, max_lost_acceptors, .. } = &self.members;
+        let lost_acceptors = acceptors(lost).filter(|it| reliable.contains(it)).count();
+        let left = || acceptors(reliable).filter(|it| !lost.contains(it));
+        max_lost_acceptors.is_none_or(|most| lost_acceptors <= most)
+            && left().count() >= self.cluster.quorums.phase1()
+            && left().filter(|it| !full.contains(it)).count() >= self.cluster.quorums.phase2()
+    }
+
     /// Whether the cluster would serve without the members that are `lost`.
     pub(super) fn survives(&self, lost: &Nodes) -> bool {
-        let lost_acceptors = acceptors(lost).filter(|it| self.members.reliable.contains(it)).count();
-        if self.members.max_lost_acceptors.is_some_and(|most| lost_acceptors > most) {
+        if !self.keeps_quorum(lost) {
             return false;
+        }
+        // The survivors may restart, and then have only the links that they can connect again.
+        if !self.fragile.is_empty() {
+            return Topology { cuts: &self.cuts | &self.fragile, ..self.without_cuts() }.survives(lost);
         }
 
         let survivors = &self.members.reliable - lost;
@@ -144,6 +188,15 @@ impl<'a> Topology<'a> {
     /// The largest number n such that the cluster survives the loss of any n of these groups. A
     /// group is a set of members that fail together, such as the roles of one host.
     pub(super) fn tolerance(&self, groups: impl IntoIterator<Item = Nodes>) -> usize {
+        self.margin(groups, &|lost| self.survives(lost))
+    }
+
+    /// The largest number n such that `holds` is true after the loss of any n of these groups.
+    pub(super) fn margin(
+        &self,
+        groups: impl IntoIterator<Item = Nodes>,
+        holds: &dyn Fn(&Nodes) -> bool,
+    ) -> usize {
         // Trying every subset would be too slow in a large cluster. So sort interchangeable groups
         // into classes. Only the number of groups lost from each class matters.
         let mut classes: Vec<Vec<Nodes>> = Vec::new();
@@ -161,20 +214,27 @@ impl<'a> Topology<'a> {
         }
 
         let count = classes.iter().map(Vec::len).sum();
-        (1..=count).take_while(|failures| self.survives_any(*failures, &classes, &Nodes::new())).count()
+        (1..=count)
+            .take_while(|failures| Self::holds_for_any(holds, *failures, &classes, &Nodes::new()))
+            .count()
     }
 
-    /// Whether the cluster survives every choice of `failures` further groups from `classes`, in
+    /// Whether `holds` is true for every choice of `failures` further groups from `classes`, in
     /// addition to the members that are already `lost`.
-    fn survives_any(&self, failures: usize, classes: &[Vec<Nodes>], lost: &Nodes) -> bool {
+    fn holds_for_any(
+        holds: &dyn Fn(&Nodes) -> bool,
+        failures: usize,
+        classes: &[Vec<Nodes>],
+        lost: &Nodes,
+    ) -> bool {
         if failures == 0 {
-            return self.survives(lost);
+            return holds(lost);
         }
         let Some((class, rest)) = classes.split_first() else { return true };
 
         (0..=failures.min(class.len())).all(|taken| {
             let lost = class[..taken].iter().flatten().chain(lost).copied().collect();
-            self.survives_any(failures - taken, rest, &lost)
+            Self::holds_for_any(holds, failures - taken, rest, &lost)
         })
     }
 
@@ -184,6 +244,7 @@ impl<'a> Topology<'a> {
         let relations = |node, peer| {
             [
                 self.is_cut(node, peer),
+                self.is_fragile(node, peer),
                 self.unlisted.contains(&(node, peer)),
                 self.unlisted.contains(&(peer, node)),
             ]

@@ -5,6 +5,7 @@
 //! rosters. So the cluster may be unavailable even though a quorum of the current members is up.
 //! This module does no I/O.
 
+use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::{AcceptorId, DiskId, Roster, Rosters, Voter};
 
 use super::ClusterStatus;
@@ -32,7 +33,6 @@ impl<'a> UnfinishedChange<'a> {
 
         status.heir = Some(self.next.number);
         let acceptors = &mut status.acceptors;
-        acceptors.more_failures = acceptors.more_failures.min(self.spare(self.next));
 
         let needs = Vec::from_iter(
             [self.need(self.old, self.next, "old"), self.need(self.next, self.old, "new")]
@@ -48,11 +48,17 @@ impl<'a> UnfinishedChange<'a> {
         acceptors.quorum &=
             status.leader.is_some() && rosters.iter().all(|roster| roster.is_phase2(self.voters));
         acceptors.waiting.push(format!(
-            "the unfinished reconfiguration to members {} needs a quorum of both the old and the new acceptors: start {}, and it \
-             finishes by itself; if that data is lost for good, see `synod admin recover`",
+            "the unfinished reconfiguration to membership version {} needs a quorum of both the old and the new \
+             acceptors: start {}, and it finishes by itself; if that data is lost permanently, {}",
             self.next.number,
             needs.join(", and "),
+            Remedy::Recover.worded(Deployment::of(&status.name)),
         ));
+    }
+
+    /// How many acceptors may fail without leaving the next roster short of a quorum.
+    pub(super) fn spare_acceptors(&self) -> usize {
+        self.spare(self.next)
     }
 
     /// If too few acceptors of `roster` answer for a quorum, names the acceptors that the operator

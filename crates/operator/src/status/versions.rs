@@ -12,8 +12,12 @@ use synod_protocol::message::Status;
 use synod_protocol::{Cluster, ClusterVersion, NodeId, Roster, Slot, Stage, StallReport, VersionReport};
 
 use super::diagnosis::Diagnosis;
-use super::{Assessment, Background, ClusterStatus, Impact, ProblemKind, State, announced, poll};
-use crate::gateway_cards::{Card, running_gateways};
+use super::problem::embedded;
+use super::verdict::verdict;
+use super::{
+    Assessment, Background, ClusterStatus, Impact, Problem, ProblemKind, State, announced, gateways, poll,
+};
+use crate::gateway_cards::{Card, Gateways, known_gateways};
 use crate::membership;
 use crate::restore::how_to_finish;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
@@ -103,7 +107,7 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
         && report.as_ref().is_some_and(|report| report.supported >= ClusterVersion::V4)
         && let Some(freshness) = connection.freshness().await?
     {
-        let loading = || Loading { keys: learner.keys, advice: how_to_finish(freshness.lineage) };
+        let loading = || Loading { keys: learner.keys, advice: embedded(&how_to_finish(freshness.lineage)) };
         progress = Some((freshness.applied, freshness.stage.is_some_and(Stage::is_loading).then(loading)));
     }
 
@@ -152,24 +156,32 @@ pub(crate) struct Inventory {
     announced: Vec<(String, String)>,
     /// The addresses in our cluster file at which other clusters answer, each with a description.
     other_clusters: Vec<(String, String)>,
+    /// The listed gateways that don't answer.
+    missing_gateways: Vec<Problem>,
 }
 
 impl Inventory {
     /// Collects the inventory. `cluster` has the members that were discovered through `file`.
     pub(crate) async fn take(file: &Cluster, cluster: &ScopedCluster, roster: &Roster) -> Inventory {
-        let (releases, announced, other_clusters) = tokio::join!(
-            releases(cluster),
+        let check_gateways = async {
+            let known = known_gateways(cluster).await;
+            let missing = gateways::problems(file, cluster, &known).await;
+            (known, missing)
+        };
+        let (replies, (known, missing_gateways), announced, other_clusters) = tokio::join!(
+            query_releases(cluster),
+            check_gateways,
             announced::troubles(cluster, roster),
             synod_link::other_clusters(cluster.affiliation_or_new(), file, cluster)
         );
-        Inventory { releases, announced, other_clusters }
+        Inventory { releases: releases(cluster, replies, known), announced, other_clusters, missing_gateways }
     }
 
     pub(crate) fn background(&self) -> Background {
-        let mut problems = Vec::new();
+        let mut problems = self.missing_gateways.clone();
         if let Some(Loading { advice, .. }) = &self.releases.loading {
             let problem = ProblemKind::Loading.at(Impact::Outage, "the cluster is being loaded");
-            problems.push(problem.fixed_by(format!("if that has broken off: {advice}")));
+            problems.push(problem.fixed_by(format!("if the restore was interrupted: {advice}")));
         }
         for (name, why) in &self.announced {
             problems.push(ProblemKind::Member.at(Impact::Unhealthy, format!("{name}: {why}")));
@@ -199,12 +211,17 @@ struct Releases {
 }
 
 pub(crate) async fn versions_of_members(cluster: &ScopedCluster) -> Versions {
-    releases(cluster).await.versions
+    let (replies, gateways) = tokio::join!(query_releases(cluster), known_gateways(cluster));
+    releases(cluster, replies, gateways).versions
 }
 
-async fn releases(cluster: &ScopedCluster) -> Releases {
-    let all = cluster.poller_of_all(STATUS_TIMEOUT);
-    let (answers, cards) = tokio::join!(all.once(query_release), running_gateways(cluster));
+type ReleaseReplies = Vec<(NodeId, Result<ReleaseReply, RpcError>)>;
+
+async fn query_releases(cluster: &ScopedCluster) -> ReleaseReplies {
+    cluster.poller_of_all(STATUS_TIMEOUT).once(query_release).await
+}
+
+fn releases(cluster: &ScopedCluster, answers: ReleaseReplies, gateways: Gateways) -> Releases {
     let mut cluster_version = None;
     let mut upgrade_blocked_by = BTreeMap::new();
     let mut releases = BTreeMap::new();
@@ -228,7 +245,7 @@ async fn releases(cluster: &ScopedCluster) -> Releases {
     }
 
     let mut gateway_faults = BTreeSet::new();
-    for card in cards {
+    for card in gateways.running {
         let release = if card.release.is_empty() { UNNAMED_RELEASE } else { &card.release };
         let shown = |text: &str| text.escape_debug().to_string();
         releases
@@ -283,7 +300,7 @@ impl Display for Versions {
         if numbers.len() > 2 {
             writeln!(
                 f,
-                "warning    {} releases run together, and only pairs are tested: replace the oldest one first",
+                "warning    {} releases run together, but only two at a time are supported: upgrade the oldest one first",
                 numbers.len()
             )?;
         }
@@ -296,7 +313,10 @@ impl Display for Versions {
             return Ok(());
         }
         let (newest, features) = (self.newest_cluster_version, self.awaiting_upgrade.join(", "));
-        writeln!(f, "upgrade    `synod admin upgrade` raises it to {newest}, which adds: {features}")?;
+        writeln!(
+            f,
+            "upgrade    `synod admin upgrade` raises the version to {newest}, which adds: {features}"
+        )?;
         if !self.upgrade_blocked_by.is_empty() {
             writeln!(f, "           it waits for {}", self.blockers())?;
         }
@@ -321,11 +341,13 @@ impl Display for Overview {
         } else {
             ""
         };
-        let line = |(learner, stall): (_, &StallReport)| format!("stalled    {learner}: {}\n", stall.reason);
+        let line = |(learner, stall): (_, &StallReport)| {
+            format!("stalled    {learner}: {}\n", embedded(&stall.reason))
+        };
         let stalls: String = self.stalls.iter().map(line).collect();
         let loading = self.loading.as_ref().map_or(String::new(), |Loading { keys, advice }| {
             format!(
-                "loading    a backup is being restored, so the cluster serves no client: {keys} keys so far\n           if that has broken off: {advice}\n"
+                "loading    a backup is being restored, so the cluster serves no client: {keys} keys so far\n           if the restore was interrupted: {advice}\n"
             )
         });
 
@@ -344,7 +366,8 @@ impl Display for Overview {
             &self.assessment,
             &self.diagnosis,
             &format_args!("{}{unhealthy}{warning}{stalls}{loading}", self.versions),
-        )
+        )?;
+        writeln!(f, "\nverdict    {}", verdict(&self.assessment))
     }
 }
 
@@ -390,7 +413,7 @@ mod tests {
             loading: None,
             assessment: Assessment::default(),
         };
-        let without_stalls = overview.status.to_string();
+        let without_stalls = format!("{}\nverdict    {}\n", overview.status, verdict(&overview.assessment));
         assert_eq!(overview.to_string(), without_stalls);
         overview.stalls.insert("l2".into(), StallReport::new("name", "the reason"));
         assert_eq!(

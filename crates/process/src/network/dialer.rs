@@ -146,6 +146,13 @@ impl Network {
         others.filter(|(node, recorded)| !is_listed(*node, recorded)).map(|(node, _)| node).collect()
     }
 
+    /// The connected members that this process has dialed, each with the dialed address.
+    #[doc(hidden)]
+    pub fn connected_dials(&self) -> Vec<(NodeId, String)> {
+        let connected = self.dials.iter().filter(|(node, _)| self.is_connected(**node));
+        connected.map(|(node, dial)| (*node, dial.address.clone())).collect()
+    }
+
     /// The hello with which this process introduces itself to `to`.
     pub(super) fn hello(&self, to: NodeId) -> Hello {
         let known = self.membership.rosters().in_force().version();

@@ -13,7 +13,7 @@ use crate::output::Format;
 /// The pause between two checks of `--wait`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Show the leader, which processes are up, and how many more acceptors may fail.
+/// Show the leader, which processes are up, what may fail, and whether the cluster is healthy.
 #[derive(Debug, Args)]
 pub(crate) struct Status {
     /// Output format

@@ -140,7 +140,7 @@ fn each_certificate_that_a_member_relies_on_counts_for_its_expiry() {
          --peer-cert-file peer.crt --peer-key-file peer.key --peer-client-cert-file dialer.crt --peer-client-key-file dialer.key"
     ));
     let status = || scene.run("synod", "status --cluster m/member/cluster.toml").1;
-    until("a status", || status().contains("encrypted; the first certificate ends in 89 days"));
+    until("a status", || status().contains("encrypted; the first certificate expires in 89 days"));
     assert!(!status().contains("these certificates") && !member.log().contains("renew it"));
 
     for (one, days) in all.into_iter().zip((3..=20).rev()) {
@@ -149,12 +149,12 @@ fn each_certificate_that_a_member_relies_on_counts_for_its_expiry() {
         until(&format!("the end of {}", one.0), || days_left(&scene, "http://@2") == Some(days.into()));
         member.wait_for(&format!("{:?} ends in", one.0));
     }
-    until("a warning", || status().contains("these certificates end in 13 days"));
+    until("a warning", || status().contains("these certificates expire in 13 days"));
     drop(member);
 
     let _member = scene.start(&for_clients);
     until("a status", || {
-        status().contains("not encrypted between members; the first certificate ends in 16 days")
+        status().contains("not encrypted between members; the first certificate expires in 16 days")
     });
     issue(("host", "middle", HOST), -1);
     bundle();

@@ -50,6 +50,8 @@ fn a_server_needs_its_cluster_file_and_its_gateways_certificate() {
         ("[limits]", "own", format!("{file}\n[limits]\nvalue_bytes = 5000")),
         ("isn't the certificate of", "own", file.replace("first", "second")),
         ("no longer lists", "own", file.replace("id = 2", "id = 4")),
+        ("moves it to", "own", file.replace("@2", "@5")),
+        ("`tls` was removed", "own", file.replace("tls = 'keys'", "")),
     ];
     expect_no_reliance(&scene, "shared", &damage);
 }
@@ -88,4 +90,39 @@ let client = number + 3;
         assert!(scene.curl("http://@4/health").0, "a peer's certificate fails the probe");
         scene.issue("own", "ca", "/CN=own", HOST);
     }
+}
+
+#[test]
+fn a_member_in_etcd_mode_checks_its_config_file_and_its_advertised_host() {
+    let Some(scene) = Scene::new("restart-config-file", &[]) else { return };
+    scene.issue("own", "ca", "/CN=own", HOST);
+    let config = "data-dir: m1\nlisten-peer-urls: http://@1\nlisten-client-urls: https://@0\n\
+                  advertise-client-urls: https://@0\n\
+                  client-transport-security: { cert-file: own.crt, key-file: own.key }\n";
+    scene.write("etcd.yml", config);
+    let arguments = ["--like-etcd", "--config-file", "etcd.yml"];
+    let log = scene.folder.join("m1.log");
+    let _member = Process::start(command("synod-server").args(arguments).current_dir(&scene.folder), log);
+
+    let status = || scene.run("synod", "status --check --cluster m1/member/cluster.toml");
+    let check_config = || scene.run("synod-server", "--like-etcd --check-config --config-file etcd.yml");
+    let until_healthy =
+        || until("health", || matches!(status(), (true, text) if !text.contains("would fail")));
+    until_healthy();
+    assert!(check_config().0);
+
+    for (reason, text) in
+        [("--config-file etcd.yml", "[".into()), ("has changed to", config.replace("m1", "m2"))]
+    {
+        scene.write("etcd.yml", &text);
+        until(reason, || status().1.contains(reason));
+        scene.write("etcd.yml", config);
+        until_healthy();
+    }
+
+    scene.issue("own", "ca", "/CN=own", "subjectAltName=DNS:elsewhere");
+    let lacks_host =
+        |(passes, text): (bool, String)| !passes && text.contains("doesn't name the advertised host");
+    until("a failing check", || lacks_host(status()));
+    assert!(lacks_host(check_config()));
 }

@@ -5,13 +5,17 @@
 //! 1. If the assessment or the dashboard says that writes or reads work, one succeeds.
 //! 2. If something may fail, the cluster serves without it, even after the rest has restarted.
 //! 3. If every probe passes and no link is broken, the same holds for any one member.
-//! 4. Once the faults are repaired, everything reports itself healthy.
+//! 4. A member that only the observer can't reach causes no outage, and a dead gateway is named.
+//! 5. Once the faults are repaired, everything reports itself healthy.
 
+mod advice;
 mod corrupt_journal;
+mod files;
 mod fleet;
 
 use std::time::Duration;
 
+use synod_gateway::Server;
 use synod_link::host::{self, Host};
 use synod_operator::monitor::{Monitor, Severity};
 use synod_operator::status::ProblemKind;
@@ -32,15 +36,21 @@ const RECOVERY: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
-    // The first two need a working cluster, so faults are injected in this order.
+    // The first three need a working cluster, so faults are injected in this order.
+    DeadGateway,
     FullDisk,
     FullStore,
     OwnName,
     PeerName,
+    EditedFile,
+    /// Some processes have certificates from a new CA, which not all others trust yet.
+    HalfRenewed,
     Crash,
     Partition,
     LearnersCutOff,
     OneWayCuts,
+    /// The machine that runs `synod status` reaches only some processes.
+    CutOffObserver,
 }
 
 fn below(bound: usize) -> usize {
@@ -79,12 +89,76 @@ fn restart_without_name(fleet: &mut Fleet, index: usize, node: NodeId) {
     fleet.restart(index);
 }
 
+/// Edits the cluster file of a running process, in a way that may keep it from restarting.
+fn edit_file(fleet: &mut Fleet, index: usize) {
+    let role = some(fleet.processes[index].roles.clone(), 1)[0];
+    let own_address = fleet.layout.address(role);
+    let peer_address = some(fleet.file.nodes(), 1)[0].1.to_string();
+    Host::add().add_name("elsewhere.test");
+
+    let kind = below(7);
+    info!(kind, %role, "the test edits a cluster file");
+    fleet.edit_file(index, |text| match kind {
+        0 => text + "[",
+        1 => text + "[limits]\nvalue_bytes = 5000",
+        2 => text.replace(&own_address, "elsewhere.test:7101"),
+        3 => text.replace(&own_address, &own_address.replace(":71", ":72")),
+        4 => text.replace(&peer_address, "elsewhere.test:7101"),
+        5 => text.replace("name = \"x\"", "name = \"y\""),
+        _ => text + "# Only a comment.",
+    });
+}
+
+/// Runs a gateway that the operator's file lists, and kills it.
+async fn start_and_kill_gateway(fleet: &mut Fleet) {
+    let host = Host::add();
+    let address = format!("{}:2399", host.address());
+    fleet.file.gateways.push(address.clone());
+
+    let file = fleet.file.clone();
+    host.spawn(async move { Server::bind(&file, &address).await.unwrap().serve().await });
+    sleep(Duration::from_secs(3)).await;
+    until_healthy(fleet).await;
+    host.crash();
+}
+
+/// The status as seen from a machine that reaches only some of the running processes.
+async fn overview_from_afar(fleet: &Fleet) -> Overview {
+    let observer = Host::add();
+    let up = running(fleet, "");
+    let count = 1 + below(up.len().max(2) - 1);
+    for index in some(up, count) {
+        info!(roles = ?fleet.processes[index].roles, "the observer doesn't reach");
+        observer.change_route(&fleet.processes[index].host, |route| route.is_cut = true);
+    }
+
+    let file = fleet.file.clone();
+    observer.spawn(async move { overview(&file).await }).await.unwrap()
+}
+
 async fn inject(fleet: &mut Fleet, fault: Fault) {
     let count = fleet.processes.len();
     let [victim, peer] = some(fleet.indices(), 2)[..] else { unreachable!() };
     info!(?fault, victim = ?fleet.processes[victim].roles, "the test injects");
 
     match fault {
+        Fault::DeadGateway => start_and_kill_gateway(fleet).await,
+        Fault::EditedFile => {
+            some(fleet.indices(), 1 + below(2)).into_iter().for_each(|it| edit_file(fleet, it))
+        }
+        Fault::HalfRenewed => {
+            files::trust_both(&fleet.file);
+            for index in some(fleet.indices(), below(count)) {
+                files::trust_both(&fleet.processes[index].file);
+            }
+            for index in some(fleet.indices(), 1 + below(count / 2 + 1)) {
+                let process = &fleet.processes[index];
+                files::trust_both(&process.file);
+                process.roles.iter().for_each(|role| files::renew(&process.file, &role.to_string()));
+            }
+        }
+        // The observer's host exists only while it asks for the status.
+        Fault::CutOffObserver => {}
         Fault::FullDisk => {
             fleet.set_disk_faults(victim, "");
             fleet.restart(victim);
@@ -130,6 +204,16 @@ async fn draw_fleet(layout: Layout) -> Fleet {
         }
         _ => {}
     }
+    until_healthy(&fleet).await;
+    fleet
+}
+
+async fn fleet_for(layout: Layout, faults: &[Fault]) -> Fleet {
+    if !faults.contains(&Fault::HalfRenewed) {
+        return draw_fleet(layout).await;
+    }
+
+    let fleet = Fleet::form_encrypted(layout).await;
     until_healthy(&fleet).await;
     fleet
 }
@@ -196,19 +280,53 @@ async fn act_on(fleet: &mut Fleet, claim: &str, victims: &[usize], may_restart: 
     assert!(read.is_ok(), "no read without {roles:?} (restart: {restarts}), although {claim}");
 }
 
+/// Checks that the status reports these faults as what they are.
+fn check_report(fleet: &Fleet, faults: &[Fault], seen: &Overview, state: &str) {
+    let assessment = &seen.assessment;
+    let defects = Vec::from_iter(assessment.defects().map(|problem| problem.kind));
+    assert!(!state.contains("synod status"), "the status advises itself: {state}");
+    assert!(state.lines().last().unwrap().starts_with("verdict "), "{state}");
+    assert!(
+        faults.contains(&Fault::CutOffObserver) || assessment.unreached.is_empty(),
+        "a failed member is taken for unreached: {state}"
+    );
+
+    if faults.contains(&Fault::DeadGateway) {
+        let address = fleet.file.gateways.last().unwrap();
+        let is_named = assessment.problems.iter().any(|problem| problem.text.contains(address));
+        assert!(is_named, "a dead gateway isn't named: {state}");
+    }
+    match faults {
+        [Fault::DeadGateway] => assert_eq!(defects, [ProblemKind::Gateway], "{state}"),
+        [Fault::CutOffObserver] => assert_eq!(defects, [ProblemKind::Unreached], "a false outage: {state}"),
+        [Fault::EditedFile | Fault::HalfRenewed] => assert!(assessment.writes, "a false outage: {state}"),
+        _ => {}
+    }
+}
+
 async fn check_claims(mut fleet: Fleet, faults: &[Fault]) {
     for fault in faults {
         inject(&mut fleet, *fault).await;
     }
     sleep(SETTLING).await;
 
-    let (seen, mood, all_pass) =
-        tokio::join!(biased; overview(&fleet.file), mood(&fleet.file), fleet.are_all_healthy());
+    let observe = async {
+        if faults.contains(&Fault::CutOffObserver) {
+            overview_from_afar(&fleet).await
+        } else {
+            overview(&fleet.file).await
+        }
+    };
+    let (seen, mood, all_pass) = tokio::join!(biased; observe, mood(&fleet.file), fleet.are_all_healthy());
     let state = format!("{faults:?}\n{seen}");
-    if seen.assessment.reads {
+    check_report(&fleet, faults, &seen, &state);
+
+    // If members are unreached, the status only presumes that they work, and says so.
+    let is_certain = seen.assessment.unreached.is_empty();
+    if seen.assessment.reads && is_certain {
         assert!(fleet.client().get("key").await.is_ok(), "reads are said to work: {state}");
     }
-    if seen.assessment.writes || mood != Severity::Bad {
+    if (seen.assessment.writes && is_certain) || mood != Severity::Bad {
         assert!(fleet.client().put("key", vec![0; 100]).await.is_ok(), "writes are said to work: {state}");
     }
 
@@ -228,6 +346,9 @@ async fn check_claims(mut fleet: Fleet, faults: &[Fault]) {
 
     info!("the test repairs");
     fleet.repair();
+    if faults.contains(&Fault::DeadGateway) {
+        fleet.file.gateways.pop();
+    }
     if faults.contains(&Fault::FullStore) {
         fleet.client().limit_total_bytes(0).await.unwrap();
     }
@@ -237,20 +358,53 @@ async fn check_claims(mut fleet: Fleet, faults: &[Fault]) {
 #[test]
 fn health_claims_hold_when_acted_on() {
     use Fault::*;
-    for_several_seeds(28, async || {
+    for_several_seeds(36, async || {
         let layout = each_of("LAYOUT", &[Layout::Daemons, Layout::Servers, Layout::TwoNames, Layout::Etcd]);
-        let mut kinds = vec![FullDisk, FullStore, Crash, Partition, OneWayCuts];
+        let mut kinds = vec![FullDisk, FullStore, Crash, Partition, OneWayCuts, CutOffObserver];
         kinds.extend(match layout {
             Layout::Daemons => vec![PeerName, LearnersCutOff, LearnersCutOff, OneWayCuts],
             Layout::Servers => vec![PeerName, OwnName],
             Layout::TwoNames => vec![PeerName, OwnName, OwnName, OwnName],
             Layout::Etcd => vec![],
         });
+        if layout != Layout::Etcd {
+            kinds.extend([EditedFile, EditedFile, HalfRenewed, HalfRenewed, DeadGateway]);
+        }
         let mut faults = some(kinds, [0, 1, 1, 1, 1, 2, 2, 3][below(8)]);
         faults.sort();
         faults.dedup();
 
-        check_claims(draw_fleet(layout).await, &faults).await;
+        check_claims(fleet_for(layout, &faults).await, &faults).await;
+    });
+}
+
+#[test]
+fn the_status_sees_past_open_connections_and_its_own_view() {
+    use Fault::*;
+    for_seeds(async || {
+        let layout = each_of("LAYOUT", &[Layout::Daemons, Layout::Servers]);
+        let faults = [each_of("FAULT", &[DeadGateway, EditedFile, HalfRenewed, CutOffObserver])];
+        check_claims(fleet_for(layout, &faults).await, &faults).await;
+    });
+}
+
+#[test]
+fn a_listed_address_fails_the_check_only_if_it_was_a_gateway() {
+    for_seeds(async || {
+        let mut fleet = Fleet::form(Layout::Daemons, 3).await;
+        let mut dead = Vec::new();
+        for _ in 0..2 {
+            start_and_kill_gateway(&mut fleet).await;
+            dead.extend(fleet.file.gateways.pop());
+            sleep(SETTLING).await;
+        }
+
+        fleet.file.gateways = vec!["balancer.test:2379".into()];
+        let seen = overview(&fleet.file).await;
+        assert!(seen.defects().is_empty() && seen.to_string().contains("balancer.test"), "{seen}");
+
+        fleet.file.gateways = dead;
+        assert_eq!(overview(&fleet.file).await.defects().len(), 2, "an earlier gateway is forgotten");
     });
 }
 

@@ -11,7 +11,8 @@ use crate::status::problem::{Impact, Problem, ProblemKind, join_names, names};
 use crate::status::{ClusterStatus, LaggingAcceptor, format_thousands};
 
 pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
-    let mut problems = Vec::from_iter(down(facts));
+    let mut problems = Vec::from_iter(down(facts).into_iter().chain(unreached(facts)));
+    problems.extend(foreign_callers(facts));
     for LaggingAcceptor { id, slots } in &table.acceptors.behind {
         // The lag is only a warning, because it is inexact: it is computed from replies that were
         // sent at different moments. `synod status --check` fails only if the acceptor itself
@@ -28,7 +29,7 @@ pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
         let lacks_slots = is_learner
             && trouble(facts, node).is_none()
             && !table.learners.holders.contains(&node.to_string());
-        lacks_slots.then(|| "its disk doesn't have everything that acceptors have dropped".into())
+        lacks_slots.then(|| "its checkpoint lacks slots that the acceptors have discarded".into())
     }));
 
     problems.extend(grouped(facts, ProblemKind::Corruption, Impact::Unhealthy, |node| {
@@ -43,10 +44,12 @@ pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
     });
     problems.extend(certificates.into_iter().map(|it| it.fixed_by("install a valid certificate")));
 
+    let unusable = grouped(facts, ProblemKind::StaleFile, Impact::Warning, |node| {
+        facts.has_unusable_file(node).then(|| "it couldn't restart with its current configuration".into())
+    });
+    problems.extend(unusable.into_iter().map(|it| it.fixed_by("correct that before you stop any member")));
+
     let stale = grouped(facts, ProblemKind::StaleFile, Impact::Warning, |node| {
-        if facts.has_unusable_file(node) {
-            return Some("it couldn't restart with its cluster file".into());
-        }
         let lacking = names(files(node)?.unlisted.iter().filter(|it| matches!(it, NodeId::Acceptor(_))));
         (!lacking.is_empty()).then(|| {
             format!("its cluster file is stale, and lacks the address of {}", join_names(&lacking, "and"))
@@ -65,8 +68,35 @@ fn down(facts: &Facts) -> Option<Problem> {
         [only] => format!("{only} doesn't answer"),
         several => format!("{} don't answer", join_names(several, "and")),
     };
-    let remedy = "start what is down; the rows of `synod status` give each reason";
+    let remedy = "start the processes that are down";
     Some(ProblemKind::Down.at(Impact::Unhealthy, text).of(down).fixed_by(remedy))
+}
+
+fn unreached(facts: &Facts) -> Option<Problem> {
+    let unreached = &facts.unreached;
+    let members = join_names(&down_names(&facts.cluster, unreached.iter().copied(), unreached), "and");
+    let text =
+        format!("this machine gets no answer from {members}, but the other members report no failure there");
+    let problem = ProblemKind::Unreached.at(Impact::Unhealthy, text).of(unreached);
+    let remedy =
+        "check the network and the firewalls from this machine, or run the command on a member's host";
+    (!unreached.is_empty()).then(|| problem.fixed_by(remedy))
+}
+
+/// Reports the other working clusters that have the addresses of this one's members in their
+/// rosters. This cluster refuses them, so they are only a warning.
+fn foreign_callers(facts: &Facts) -> Vec<Problem> {
+    let Some(own) = facts.cluster_id() else { return Vec::new() };
+    let callers = grouped(facts, ProblemKind::ForeignCluster, Impact::Warning, |node| {
+        let other = facts.reports.get(&node)?.claimed_by.filter(|other| *other != own)?;
+        let text = format!(
+            "another running cluster ({other}) dials this address of cluster {own} as its own member"
+        );
+        (!facts.foreign.contains(&node)).then_some(text)
+    });
+    let remedy =
+        "if that cluster was abandoned, stop its processes, because its clients may still write to it";
+    callers.into_iter().map(|problem| problem.fixed_by(remedy)).collect()
 }
 
 /// Why a member that answers isn't healthy. An exhausted storage quota is ignored here, because it

@@ -1,7 +1,7 @@
 //! The part of the assessment that determines whether reads and writes work at this moment, and
 //! finds the reason if they don't.
 
-use synod_protocol::advice::Deployment;
+use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::message::Status;
 use synod_protocol::{NodeId, TroubleKind};
 
@@ -74,15 +74,16 @@ fn no_cluster(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
     if table.processes.iter().all(|process| !process.up) {
         let first = table.processes.first()?;
         let why = first.trouble.as_deref().unwrap_or("no answer");
-        let text = format!("is the cluster started? {} at {}: {why}", first.id, first.address);
-        return Some(ProblemKind::NoAnswer.at(Impact::Outage, text));
+        let text = format!("no process answers ({} at {}: {why})", first.id, first.address);
+        let remedy = "check that the cluster is started, and that this machine can reach it";
+        return Some(ProblemKind::NoAnswer.at(Impact::Outage, text).fixed_by(remedy));
     }
     if let Some(loss) = table.loss_of_acceptors() {
         return Some(ProblemKind::NoQuorum.at(Impact::Outage, loss));
     }
 
-    let AcceptorTolerance { count, open, unformed, .. } = table.acceptors;
-    (open == 0 && unformed > 0).then(|| {
+    let AcceptorTolerance { count, open, unformed, quorum, .. } = table.acceptors;
+    (open == 0 && unformed > 0 && !quorum).then(|| {
         let founder = Deployment::of(&facts.cluster.name).founder();
         ProblemKind::NotFormed
             .at(Impact::Outage, format!("{unformed} of {count} acceptors wait for {founder}"))
@@ -98,7 +99,7 @@ fn no_quorum(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
 
     if open >= needed && !full.is_empty() {
         let text = format!("{needed_to_choose} acceptors with free disk space are needed");
-        let remedy = format!("free some space: {}", join_names(full, "and"));
+        let remedy = format!("free disk space on {}", join_names(full, "and"));
         return Some(ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(remedy));
     }
 
@@ -109,8 +110,23 @@ fn no_quorum(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
     } else if acceptors(&down).next().is_none() && !waiting.is_empty() {
         ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(waiting.join("; "))
     } else {
-        outage_until_started(facts, ProblemKind::NoQuorum, text, acceptors(&down))
+        ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(regain_quorum(facts, needed - open))
     })
+}
+
+/// The remedy if a quorum needs `lacking` more acceptors. No acceptor can be replaced without a
+/// quorum, so only a recovery helps if their data is lost.
+fn regain_quorum(facts: &Facts, lacking: usize) -> String {
+    let down = facts.down();
+    let names = down_names(&facts.cluster, acceptors(&down), &down);
+    let recover = Remedy::Recover.worded(Deployment::of(&facts.cluster.name));
+    let start = match lacking.saturating_sub(acceptors(&facts.unreached).count()) {
+        _ if names.is_empty() => return recover,
+        0 | 1 => join_names(&names, "or"),
+        all if all >= names.len() => join_names(&names, "and"),
+        some => format!("{some} of {}", join_names(&names, "and")),
+    };
+    format!("start {start}; if that data is lost permanently, {recover}")
 }
 
 /// Finds the reason why writes fail although a quorum can vote. A write needs a leader that reaches
@@ -122,7 +138,7 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
         return Some(outage_until_started(
             facts,
             ProblemKind::NoLearner,
-            "1 learner is needed",
+            "no learner is serving",
             learners(&down),
         ));
     }
@@ -130,13 +146,18 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
         return Some(outage_until_started(
             facts,
             ProblemKind::NoProposer,
-            "1 proposer is needed",
+            "no proposer is working",
             proposers(&down),
         ));
     }
 
-    let leads =
-        |node: NodeId| table.leader.as_ref().is_some_and(|leader| leader.proposer == node.to_string());
+    // Only acceptors and learners can tell which unreached proposer leads.
+    let answering = facts.answering();
+    let is_leader_unknown = proposers(&answering).count() == answering.len();
+    let leads = |node: NodeId| match &table.leader {
+        Some(leader) => leader.proposer == node.to_string(),
+        None => is_leader_unknown && facts.unreached.contains(&node),
+    };
     let has_quorum = |node: &NodeId| {
         topology.can_choose(*node, working) && (leads(*node) || topology.reaches_quorum(*node, working))
     };

@@ -1,11 +1,11 @@
 //! Assessments of reports that are written by hand.
 
-use synod_protocol::message::{LearnerStatus, PhaseName, Status};
-use synod_protocol::{Ballot, Cluster, FileReport, HealthReport, Slot, Symptom};
+use synod_protocol::message::{PhaseName, Status};
+use synod_protocol::{Cluster, ClusterId, FileReport, HealthReport, Symptom};
 
 use super::*;
 use crate::membership::parse_node;
-use crate::status::tests::{acceptor, leading, open};
+use crate::status::tests::{acceptor, leading, learner, open};
 
 /// Healthy servers `h1`, `h2` and so on, of which the first leads.
 fn servers(count: u16) -> Facts {
@@ -19,23 +19,7 @@ fn servers(count: u16) -> Facts {
             status.phase = if id.0 == 1 { PhaseName::Leading } else { PhaseName::Probing };
             Status::Proposer(status)
         }
-        _ => Status::Learner(LearnerStatus {
-            applied: Slot(12),
-            known: Slot(12),
-            chain: 0,
-            keys: 0,
-            bytes: 0,
-            sessions: 0,
-            waiting_reads: 0,
-            leader: Ballot::NONE,
-            synced: Slot(12),
-            engine: "memory".into(),
-            full: false,
-            in_doubt: false,
-            transfer: None,
-            serving: None,
-            total: None,
-        }),
+        _ => Status::Learner(learner(12)),
     };
 
     let mut report = HealthReport::default();
@@ -168,4 +152,35 @@ fn the_broken_links_between_two_hosts_share_a_line() {
         crate::status::Diagnosis::new(&facts.cluster, &facts.reports, &[], &topology).to_string(),
         "cut        link p2-a3: both run, but don't reach each other; also between h2 and h3: p3-a2, l2-l3\n"
     );
+}
+
+#[test]
+fn a_link_that_could_not_be_connected_again_serves_but_is_no_redundancy() {
+    let trials = |report: &mut HealthReport| {
+        let failed = |peer| synod_link::FailedTrial { peer, error: None }.to_string();
+        report.warnings.extend(nodes("a3 p3").into_iter().map(failed));
+    };
+    let all_ways = |report: &mut HealthReport| {
+        trials(report);
+        report.warnings.push(synod_link::FailedTrial { peer: nodes("a2")[0], error: None }.to_string());
+    };
+
+    let found = assess("p1 p2 p3", all_ways);
+    assert_eq!((found.writes, found.spare.hosts), (true, Some(0)));
+    assert_eq!(defects(&found), [ProblemKind::Reconnect]);
+    assert_eq!(defects(&assess("l1", trials)), []);
+
+    let slow = assess("p1 p2 p3", |report| {
+        all_ways(report);
+        report.symptoms.push(Symptom::SlowProcess { lag_ms: 900 });
+    });
+    assert_eq!(slow.problems, [], "a slow process explains its timeouts");
+}
+
+#[test]
+fn another_cluster_that_dials_a_member_is_named() {
+    assert_eq!(assess("a1", |it| it.claimed_by = Some(ClusterId(7))).problems, []);
+    let found = assess("a1", |it| it.claimed_by = Some(ClusterId(8)));
+    assert_eq!(defects(&found), []);
+    assert!(found.problems[0].text.contains(&ClusterId(8).to_string()), "{found}");
 }

@@ -1,6 +1,11 @@
 //! How many more processes may fail: in tables, and checked by letting every set of that size fail.
 
+use synod_protocol::message::{Formation, Status};
+use synod_protocol::{Cluster, DiskId, NodeId, ProposerId};
+
 use super::*;
+use crate::status::assess;
+use crate::status::tests::{acceptor, leading, learner, open};
 
 fn quorums(count: u16, phase1: usize, phase2: usize) -> QuorumSystem {
     QuorumSystem::flexible((1..=count).map(AcceptorId), phase1, phase2).unwrap()
@@ -9,16 +14,33 @@ fn quorums(count: u16, phase1: usize, phase2: usize) -> QuorumSystem {
 /// One letter for each acceptor: `.` has everything, `f` full disk, `b` behind, `B` behind with a
 /// full disk, `-` down, `w` not open, `p` prepared.
 fn assessed(quorums: &QuorumSystem, acceptors: &str, has_leader: bool) -> AcceptorTolerance {
-    let (mut voters, mut unopened) = (Vec::new(), Vec::new());
-    for (id, state) in (1..).map(AcceptorId).zip(acceptors.chars()) {
-        let (lacks, full) = (if "bB".contains(state) { 12_031 } else { 1_024 }, "fB".contains(state));
-        match state {
-            '-' => {}
-            'w' | 'p' => unopened.push(Unopened { id, prepared: state == 'p' }),
-            _ => voters.push(OpenAcceptor { id, lacks, full }),
-        }
+    const CHOSEN: u64 = 100_000;
+    let mut cluster = Cluster::example((quorums.count() as u16, 1, 1), "");
+    cluster.quorums = quorums.clone();
+
+    let mut answers = Vec::new();
+    for (id, state) in (1..).map(AcceptorId).zip(acceptors.chars()).filter(|(_, state)| *state != '-') {
+        let formation = match state {
+            'w' => Formation::Empty,
+            'p' => Formation::Prepared { formation: 1, disk: DiskId(2) },
+            _ => open(7),
+        };
+        let Status::Acceptor(mut status) = acceptor(formation) else { unreachable!() };
+        status.held = Slot(CHOSEN - if "bB".contains(state) { 12_031 } else { 0 });
+        status.full = "fB".contains(state);
+        answers.push((NodeId::from(id), Status::Acceptor(status)));
     }
-    super::acceptors(quorums, &voters, &unopened, has_leader, Default::default())
+    if has_leader {
+        let Status::Proposer(mut leader) = leading(5, 1) else { unreachable!() };
+        leader.chosen = Slot(CHOSEN);
+        answers.push((ProposerId(1).into(), Status::Proposer(leader)));
+        answers.push((LearnerId(1).into(), Status::Learner(learner(CHOSEN))));
+    }
+    assess_all(&cluster, answers).acceptors
+}
+
+fn assess_all(cluster: &Cluster, answers: Vec<(NodeId, Status)>) -> ClusterStatus {
+    assess(cluster, answers.into_iter().map(|(node, status)| (node, String::new(), Ok(status))).collect())
 }
 
 #[test]
@@ -80,6 +102,10 @@ fn any_acceptors_may_fail_if_they_are_no_more_than_the_verdict_says() {
             if !verdict.quorum {
                 continue;
             }
+            // Without a leader, the lag is measured against the acceptor that has the most.
+            if !states.contains(['.', 'f']) {
+                continue;
+            }
             for failing in 0..1_u32 << count {
                 let gone = |at: usize| failing >> at & 1 == 1;
                 if failing.count_ones() as usize > verdict.more_failures {
@@ -111,18 +137,21 @@ fn the_verdict_says_why() {
         ("....f", "1 more acceptor may fail: a5 has a full disk (3 of 5 needed, 5 up)"),
         (
             "-w...",
-            "no more acceptor may fail: a2 isn't open, see `synod admin change --replace a2`; 3 of 5 acceptors needed, 3 up",
+            "no more acceptor may fail: a2 isn't open, so it doesn't vote: mount its disk, or if that is lost, run `synod admin change --replace a2`; 3 of 5 acceptors needed, 3 up",
         ),
         (
             "..fff",
-            "nothing new can be chosen: a3 has a full disk; a4 has a full disk; a5 has a full disk (3 of 5 with room needed, 5 up)",
+            "nothing new can be chosen: a3 has a full disk; a4 has a full disk; a5 has a full disk (3 of 5 with free space needed, 5 up)",
         ),
         ("..---", "no quorum: 3 of 5 acceptors needed, 2 up"),
         (
             "..w--",
-            "no quorum: 3 of 5 acceptors needed, 2 up; a3 isn't open: mount its disk; if the quorum's disks are lost, see `synod admin recover`",
+            "no quorum: 3 of 5 acceptors needed, 2 up; a3 isn't open, so it doesn't vote: mount its disk, or if too many disks are lost, see `synod admin recover`",
         ),
-        ("..p--", "no quorum: 3 of 5 acceptors needed, 2 up; a3 isn't open, see `synod admin form`"),
+        (
+            "..p--",
+            "no quorum: 3 of 5 acceptors needed, 2 up; a3 isn't open, so it doesn't vote: see `synod admin form`",
+        ),
         ("wwwww", "not formed: 5 of 5 acceptors wait for `synod admin form`"),
     ] {
         assert_eq!(assessed(&five, acceptors, false).verdict(), expected);
@@ -143,7 +172,7 @@ fn s8_learners_count_if_they_hold_what_acceptors_dropped() {
             &[0, 99, 98],
             100,
             0,
-            "l2 may not fail: no other has synced what acceptors dropped below slot 100 (1 of 3 needed, 3 up)",
+            "l2 may not fail: no other learner has the slots below 100, which the acceptors have discarded (1 of 3 needed, 3 up)",
         ),
         // Nothing was dropped: acceptors have everything.
         (3, &[0, 0, 0], 1, 2, "2 more learners may fail (1 of 3 needed, 3 up)"),
@@ -152,24 +181,27 @@ fn s8_learners_count_if_they_hold_what_acceptors_dropped() {
             &[50],
             10,
             0,
-            "no more learner may fail (1 of 3 needed, 1 up); acceptors keep everything until 2 are up",
+            "no more learner may fail (1 of 3 needed, 1 up); the acceptors can't truncate their logs until 2 learners are up",
         ),
         (
             3,
             &[5, 6],
             10,
             0,
-            "none that answers has synced what acceptors dropped below slot 10; start the others with their data directories (1 of 3 \
+            "none that answers has the slots below 10, which the acceptors have discarded; start the other learners with their data directories (1 of 3 \
              needed, 2 up)",
         ),
         (3, &[], 10, 0, "none serves: 1 of 3 needed"),
         (1, &[9], 10, 0, "no more learner may fail (1 of 1 needed, 1 up)"),
     ] {
-        let answering = (1..).map(LearnerId).zip(synced);
-        let answering: Vec<_> = answering
-            .map(|(id, synced)| LearnerReport { id, synced: Slot(*synced), suspects_divergence: false })
-            .collect();
-        let found = learners(count, &answering, Slot(floor));
+        let Status::Acceptor(mut truncated) = acceptor(open(7)) else { unreachable!() };
+        truncated.floor = Slot(floor);
+        let mut answers =
+            vec![(AcceptorId(1).into(), Status::Acceptor(truncated)), (ProposerId(1).into(), leading(5, 1))];
+        for (id, synced) in (1..).map(LearnerId).zip(synced) {
+            answers.push((id.into(), Status::Learner(learner(*synced))));
+        }
+        let found = assess_all(&Cluster::example((1, 1, count), ""), answers).learners;
         assert_eq!((found.more_failures, found.verdict().as_str()), (more, words));
     }
     let suspect = LearnerReport { id: LearnerId(1), synced: Slot(99), suspects_divergence: true };

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::Parser;
 use futures::FutureExt;
 use synod_client::{Client, Options};
-use synod_daemon::Setup;
+use synod_daemon::{Arguments, RoleKind, Setup};
 use synod_gateway::composition::{
-    Directories, Engine, HostRoles, RoleFinder, Selection, ServerPlan, serve_found_roles,
+    Directories, Engine, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan, serve_found_roles,
 };
 use synod_link::host::{self, Host};
 use synod_operator::membership::{Edit, MemberAddress, current_cluster, reconfigure};
@@ -17,6 +18,7 @@ use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::role::NothingToPersist;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 
+use super::files;
 use crate::parameters::Engines;
 use crate::seeds::folder;
 use crate::servers::etcds::{Etcd, found, hosts_of};
@@ -44,6 +46,8 @@ pub(super) struct Process {
     number: u16,
     /// The cluster file of its next start.
     pub(super) file: Cluster,
+    /// The text that an operator has put into its cluster file, which then replaces `file`.
+    edited: Option<String>,
     running: Option<Running>,
 }
 
@@ -53,6 +57,13 @@ pub(super) struct Fleet {
     /// The operator's cluster file, which is current.
     pub(super) file: Cluster,
     etcds: [Etcd; 4],
+}
+
+/// The command line of a daemon.
+#[derive(Parser)]
+struct DaemonFlags {
+    #[command(flatten)]
+    arguments: Arguments,
 }
 
 fn roles(number: u16) -> [NodeId; 3] {
@@ -84,6 +95,21 @@ impl Layout {
 impl Fleet {
     /// Forms a cluster with `count` members of each role.
     pub(super) async fn form(layout: Layout, count: u16) -> Fleet {
+        Fleet::installed(layout, count).started().await
+    }
+
+    /// Forms a cluster of three, in which each process has its own directory of certificates.
+    pub(super) async fn form_encrypted(layout: Layout) -> Fleet {
+        let mut fleet = Fleet::installed(layout, 3);
+        files::make_authorities(&fleet.file);
+        fleet.file.protection = files::install_certificates("operator");
+        for process in &mut fleet.processes {
+            process.file.protection = files::install_certificates(&process.roles[0].to_string());
+        }
+        fleet.started().await
+    }
+
+    fn installed(layout: Layout, count: u16) -> Fleet {
         let mut fleet = Fleet {
             layout,
             processes: Vec::new(),
@@ -93,16 +119,19 @@ impl Fleet {
         for number in 1..=count {
             fleet.install(number, &layout.file(count));
         }
-
-        if layout == Layout::Etcd {
-            found(&fleet.etcds[..count.into()], "").await;
-            fleet.file = fleet.etcds[0].file();
-        } else {
-            fleet.start_stopped();
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            synod_operator::bootstrap::form(&fleet.file, DEADLINE, |_, _| {}).await.unwrap();
-        }
         fleet
+    }
+
+    async fn started(mut self) -> Fleet {
+        if self.layout == Layout::Etcd {
+            found(&self.etcds[..self.processes.len()], "").await;
+            self.file = self.etcds[0].file();
+        } else {
+            self.start_stopped();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            synod_operator::bootstrap::form(&self.file, DEADLINE, |_, _| {}).await.unwrap();
+        }
+        self
     }
 
     fn install(&mut self, number: u16, file: &Cluster) {
@@ -115,6 +144,7 @@ impl Fleet {
                 roles: roles.into(),
                 number,
                 file: file.clone(),
+                edited: None,
                 running: None,
             });
         }
@@ -190,19 +220,57 @@ impl Fleet {
 
     pub(super) fn restart(&mut self, index: usize) {
         self.kill(index);
-        let Process { host, roles, number, file, .. } = &self.processes[index];
-        let node = roles[0];
-        let file = file.clone();
-        let directory = self.directory(index);
+        let Process { host, roles, number, file, edited, .. } = &self.processes[index];
+        if self.layout == Layout::Etcd {
+            return self.etcd(*number).restart("");
+        }
 
-        let running = match self.layout {
-            Layout::Etcd => return self.etcd(*number).restart(""),
-            Layout::Daemons => Running::start(host, |_| run_daemon(node, file, directory).boxed()),
-            Layout::Servers | Layout::TwoNames => {
-                Running::start(host, |_| run_server(file, directory).boxed())
+        let node = roles[0];
+        let is_daemon = self.layout == Layout::Daemons;
+        let arguments = self.write_file(index);
+        let unedited = edited.is_none().then(|| file.clone());
+        let directory = self.directory(index);
+        let run = async move {
+            let file = unedited.map_or_else(|| arguments.cluster.load(&[]), Ok)?;
+            if is_daemon {
+                return run_daemon(node, file, arguments, directory).await;
             }
+
+            let directories = Directories { data: Some(directory.clone()), ..Directories::default() };
+            let selection = Selection::default();
+            let flags =
+                ServerFlags { cluster: arguments.cluster, overrides: Vec::new(), selection, directories };
+            let _check = flags.register_check();
+            run_server(file, directory).await
         };
+        let running = Running::start(host, |_| run.boxed());
         self.processes[index].running = Some(running);
+    }
+
+    /// Writes a process's cluster file, and returns the flags with which a daemon would read it.
+    fn write_file(&self, index: usize) -> Arguments {
+        let Process { roles, number, file, edited, .. } = &self.processes[index];
+        let path = folder().join(format!("{}.toml", roles[0]));
+        std::fs::write(&path, edited.clone().unwrap_or_else(|| files::text_of(file))).unwrap();
+
+        let mut line = vec![format!("--id={number}"), format!("--cluster={}", path.display())];
+        if file.protection == Protection::Insecure {
+            line.push("--insecure".into());
+        }
+        if file.address(roles[0]).is_none() {
+            line.push("--listen=0.0.0.0:7101".into());
+        }
+        DaemonFlags::parse_from(["daemon".into()].into_iter().chain(line)).arguments
+    }
+
+    /// Changes the cluster file of a process, without a restart.
+    pub(super) fn edit_file(&mut self, index: usize, edit: impl FnOnce(String) -> String) {
+        self.processes[index].edited = Some(edit(files::text_of(&self.processes[index].file)));
+        self.write_file(index);
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        matches!(self.file.protection, Protection::Tls(_))
     }
 
     pub(super) fn start_stopped(&mut self) {
@@ -225,20 +293,31 @@ impl Fleet {
         }
     }
 
-    /// Repairs the network, the name server and the disks, and starts whatever is down.
+    /// Repairs the network, the name server, the disks and the files, and starts whatever is down.
     pub(super) fn repair(&mut self) {
         for index in self.indices() {
             self.processes[index].host.mend_routes();
             self.processes[index].host.set_failing_names(BTreeSet::new());
             self.set_disk_faults(index, "");
+            if self.is_encrypted() {
+                files::trust_both(&self.processes[index].file);
+            }
+            // It may have started with the edited file.
+            if self.processes[index].edited.take().is_some() {
+                self.restart(index);
+            }
         }
         self.start_stopped();
     }
 
     /// The probe on which a rollout waits.
     pub(super) async fn is_healthy(&self, index: usize) -> bool {
-        let (port, path) =
-            if self.layout == Layout::Daemons { (7101, "/readyz?strict") } else { (2379, "/health") };
+        // An encrypted gateway would need a client with TLS.
+        let (port, path) = if self.layout == Layout::Daemons || self.is_encrypted() {
+            (7101, "/readyz?strict")
+        } else {
+            (2379, "/health")
+        };
         page(&format!("{}:{port}", self.processes[index].host.address()), path).await.0 == 200
     }
 
@@ -254,9 +333,22 @@ impl Fleet {
     }
 }
 
-async fn run_daemon(node: NodeId, file: Cluster, parent: PathBuf) -> anyhow::Result<()> {
+async fn run_daemon(
+    node: NodeId,
+    file: Cluster,
+    arguments: Arguments,
+    parent: PathBuf,
+) -> anyhow::Result<()> {
+    let kind = match node {
+        NodeId::Acceptor(_) => RoleKind::Acceptor,
+        NodeId::Proposer(_) => RoleKind::Proposer,
+        _ => RoleKind::Learner,
+    };
+    let listen = arguments.load(kind, &BTreeSet::new(), [])?.listen;
+    let _check = arguments.register_check(kind, &BTreeSet::new());
+
     let directory = parent.join(node.to_string());
-    let setup = Setup::embedded(node, file, Default::default(), "0.0.0.0:7101".into());
+    let setup = Setup::embedded(node, file, Default::default(), listen);
     let service = match node {
         NodeId::Acceptor(_) => synod_acceptor::daemon::open(setup, &directory)?,
         NodeId::Proposer(id) => {

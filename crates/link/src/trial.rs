@@ -1,0 +1,125 @@
+//! Trial connections, which test whether a member could connect to a peer again, and whether a
+//! gateway answers.
+//!
+//! An open connection survives a certificate that the peer would now refuse, and a firewall rule
+//! that applies only to new connections. A trial handshake only asks for the roster, so the peer
+//! doesn't replace the member's open connection.
+
+use std::fmt::{self, Display, Formatter};
+use std::time::Duration;
+
+use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal};
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, timeout_at};
+
+use crate::handshake::send_greeting;
+use crate::socket::Socket;
+use crate::stream;
+
+const PREFIX: &str = "a new connection to ";
+const TIMED_OUT: &str = "timed out";
+const FAILED: &str = "failed: ";
+
+/// A trial handshake that has failed.
+///
+/// The health report has no field for it, and the report's encoding is frozen. So it travels as one
+/// of the report's warnings, which release 0.1.5 prints as it is. Later releases parse that text,
+/// so its wording must not change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedTrial {
+    /// The dialed peer.
+    pub peer: NodeId,
+    /// The error, or `None` if the connection wasn't established in time.
+    pub error: Option<String>,
+}
+
+impl FailedTrial {
+    /// The failed trial that a health report's warning describes, if it describes one.
+    pub fn from_warning(warning: &str) -> Option<FailedTrial> {
+        let (name, outcome) = warning.strip_prefix(PREFIX)?.split_once(' ')?;
+        let (role, id) = name.split_at_checked(1)?;
+        let id = id.parse().ok()?;
+        let peer = match role {
+            "a" => AcceptorId(id).into(),
+            "p" => ProposerId(id).into(),
+            "l" => LearnerId(id).into(),
+            _ => return None,
+        };
+
+        let error = if outcome == TIMED_OUT { None } else { Some(outcome.strip_prefix(FAILED)?.into()) };
+        Some(FailedTrial { peer, error })
+    }
+}
+
+impl Display for FailedTrial {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match &self.error {
+            Some(error) => write!(f, "{PREFIX}{} {FAILED}{error}", self.peer),
+            None => write!(f, "{PREFIX}{} {TIMED_OUT}", self.peer),
+        }
+    }
+}
+
+/// Makes a trial handshake from the member `own` to `peer` at `address`.
+///
+/// # Errors
+/// If no connection can be established within `timeout`, or if either side refuses the other's
+/// certificate.
+pub async fn try_handshake(
+    cluster: &Cluster,
+    own: NodeId,
+    (peer, address): (NodeId, &str),
+    timeout: Duration,
+) -> Result<(), FailedTrial> {
+    let failed = |error: &dyn Display| FailedTrial { peer, error: Some(error.to_string()) };
+    let deadline = Instant::now() + timeout;
+
+    let greeting = Greeting::AskRosters { from: own };
+    let sent = timeout_at(deadline, send_greeting(cluster, peer, address, &greeting)).await;
+    let link = sent.map_err(|_| FailedTrial { peer, error: None })?.map_err(|error| failed(&error))?;
+
+    // In TLS 1.3, the client learns only with the reply whether its certificate was accepted. A
+    // late reply is no failure, because it shows only that the peer is busy.
+    match timeout_at(deadline, link.read_greeting()).await {
+        Ok(Ok((Greeting::Refused(refusal @ HandshakeRefusal::Certificate { .. }), _))) => {
+            Err(failed(&refusal))
+        }
+        Ok(Err(error)) => Err(failed(&error)),
+        Ok(Ok(_)) | Err(_) => Ok(()),
+    }
+}
+
+/// Whether a process at `address` reacts to an HTTP request within `timeout`. Any reaction counts,
+/// because a TLS port refuses the request. Connecting alone proves nothing, because the kernel also
+/// accepts connections for a process that hangs.
+pub async fn answers_http(address: &str, timeout: Duration) -> bool {
+    let ask = async {
+        let (incoming, outgoing) = stream::plain(Socket::connect(address).await.ok()?);
+        let mut stream = tokio::io::join(incoming, outgoing);
+        if stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").await.is_ok() && stream.flush().await.is_ok() {
+            // An error, such as a reset, is a reaction too.
+            let _ = stream.read_u8().await;
+        }
+        Some(())
+    };
+    matches!(tokio::time::timeout(timeout, ask).await, Ok(Some(())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warnings_of_release_0_1_6_are_understood() {
+        for (warning, error) in [
+            ("a new connection to l12 timed out", None),
+            ("a new connection to l12 failed: a: b", Some("a: b")),
+        ] {
+            let trial = FailedTrial { peer: LearnerId(12).into(), error: error.map(Into::into) };
+            assert_eq!(trial.to_string(), warning);
+            assert_eq!(FailedTrial::from_warning(warning), Some(trial));
+        }
+        assert_eq!(FailedTrial::from_warning("a new connection to é timed out"), None);
+    }
+}

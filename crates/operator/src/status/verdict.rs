@@ -1,0 +1,38 @@
+//! The last line of `synod status`, which sums up the assessment.
+
+use super::assessment::Assessment;
+use super::problem::{ProblemKind, join_names};
+
+/// The verdict. It repeats no line of the summary, so that a script finds each problem only once.
+pub(super) fn verdict(assessment: &Assessment) -> String {
+    if let Some(outage) = assessment.outage() {
+        return match outage.kind {
+            ProblemKind::Mismatch | ProblemKind::NoAnswer => {
+                format!("the cluster's state is unknown: {outage}")
+            }
+            ProblemKind::NotFormed => "the cluster serves no clients until it is formed".into(),
+            ProblemKind::Loading => "the cluster serves no clients until its restore is complete".into(),
+            _ => format!("the cluster has an outage: {} fail", assessment.failing()),
+        };
+    }
+
+    if !assessment.unreached.is_empty() {
+        return "the cluster's state is partly unknown, because this machine can't reach every member".into();
+    }
+
+    let mut defects = assessment.defects().peekable();
+    if defects.peek().is_none() {
+        return "the cluster is healthy, and serves reads and writes".into();
+    }
+    let cause = match defects.find(|problem| problem.kind == ProblemKind::Down) {
+        Some(down) => {
+            format!(
+                "{} {} down",
+                join_names(&down.nodes, "and"),
+                if down.nodes.len() == 1 { "is" } else { "are" }
+            )
+        }
+        None => "it has the problems shown above".into(),
+    };
+    format!("the cluster serves reads and writes, but {cause}")
+}
