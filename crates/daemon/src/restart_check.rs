@@ -129,7 +129,7 @@ impl Shared {
         let cluster = file.as_deref().unwrap_or(&member.running);
         let mut trials = Vec::new();
         for (peer, address) in &member.peers {
-            trials.push(try_handshake(cluster, member.node, (*peer, address), TRIAL_TIMEOUT));
+            trials.push(try_handshake(cluster, member.node, (*peer, address.as_str()), TRIAL_TIMEOUT));
         }
         let failed = join_all(trials).await.into_iter().filter_map(Result::err).collect();
 

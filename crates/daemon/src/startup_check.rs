@@ -110,8 +110,9 @@ impl StartupCheck {
             ));
         }
 
-        for address in [listen].into_iter().chain(gateway.iter().filter(|it| !it.contains("://"))) {
-            check_bindable(address).await?;
+        check_bindable(listen).await?;
+        if let Some(address) = gateway.filter(|address| !address.contains("://")) {
+            check_bindable(&address).await?;
         }
         Ok(Some(file))
     }

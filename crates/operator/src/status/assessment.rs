@@ -53,7 +53,7 @@ pub struct Assessment {
     /// How many more acceptors the quorum can lose. It differs from `spare.acceptors` only if no
     /// proposer or no learner is up, because the cluster then tolerates no failure at all.
     #[serde(skip)]
-    spare_votes: usize,
+    pub(crate) spare_votes: usize,
 }
 
 /// How many more failures of each kind the cluster tolerates. Each number assumes that there are no

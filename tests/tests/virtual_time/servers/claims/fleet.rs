@@ -251,6 +251,7 @@ impl Fleet {
     fn write_file(&self, index: usize) -> Arguments {
         let Process { roles, number, file, edited, .. } = &self.processes[index];
         let path = folder().join(format!("{}.toml", roles[0]));
+        std::fs::create_dir_all(folder()).unwrap();
         std::fs::write(&path, edited.clone().unwrap_or_else(|| files::text_of(file))).unwrap();
 
         let mut line = vec![format!("--id={number}"), format!("--cluster={}", path.display())];
@@ -260,7 +261,7 @@ impl Fleet {
         if file.address(roles[0]).is_none() {
             line.push("--listen=0.0.0.0:7101".into());
         }
-        DaemonFlags::parse_from(["daemon".into()].into_iter().chain(line)).arguments
+        DaemonFlags::parse_from(["daemon".to_string()].into_iter().chain(line)).arguments
     }
 
     /// Changes the cluster file of a process, without a restart.
