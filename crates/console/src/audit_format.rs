@@ -4,7 +4,7 @@ use std::fmt;
 
 use jiff::Timestamp;
 use serde_json::Value;
-use synod_protocol::request_log::AUDIT_TARGET;
+use synod_protocol::request_log::{AUDIT_CLIENT_TARGET, AUDIT_TARGET};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
@@ -26,11 +26,12 @@ where
         mut line: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        if event.metadata().target() != AUDIT_TARGET {
+        let target = event.metadata().target();
+        if ![AUDIT_TARGET, AUDIT_CLIENT_TARGET].contains(&target) {
             return self.0.format_event(context, line, event);
         }
 
-        write!(line, r#"{{"target":"{AUDIT_TARGET}","level":"INFO""#)?;
+        write!(line, r#"{{"target":"{target}","level":"INFO""#)?;
         event.record(&mut JsonFields(line.by_ref()));
         writeln!(line, "}}")
     }
@@ -52,8 +53,8 @@ impl Visit for JsonFields<'_> {
             return self.add(field.name(), number);
         }
 
-        // `time_us` is the timestamp of the event's slot. It is 0 below cluster version 3, where
-        // slots have no timestamps. In that case, log the local time instead.
+        // `time_us` is the timestamp of the event's slot. It is 0 if the slot isn't known, and below
+        // cluster version 3, where slots have no timestamps. Log the local time in those cases.
         let time = match Timestamp::from_microsecond(number as i64) {
             Ok(time) if number > 0 => time,
             _ => Timestamp::now(),

@@ -9,7 +9,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use synod_protocol::printable;
-use synod_protocol::request_log::{AUDIT_TARGET, SLOW_TARGET};
+use synod_protocol::request_log::{AUDIT_CLIENT_TARGET, AUDIT_TARGET, SLOW_TARGET};
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
@@ -113,11 +113,17 @@ pub fn begin(style: Style, filter: EnvFilter) {
 
     // Only its setting enables the audit log, so no filter hides it either.
     let always = |target| format!("{target}=info").parse().expect("a target and a level are a directive");
-    let is_request = |event: &Metadata<'_>| [AUDIT_TARGET, SLOW_TARGET].contains(&event.target());
+    let is_request =
+        |event: &Metadata<'_>| [AUDIT_TARGET, AUDIT_CLIENT_TARGET, SLOW_TARGET].contains(&event.target());
     let builder = tracing_subscriber::fmt()
         .with_writer((|| RequestLines).with_filter(is_request).or_else(Log::default))
         .with_ansi(has_colours())
-        .with_env_filter(filter.add_directive(always(EXIT_TARGET)).add_directive(always(AUDIT_TARGET)));
+        .with_env_filter(
+            [EXIT_TARGET, AUDIT_TARGET, AUDIT_CLIENT_TARGET]
+                .map(always)
+                .into_iter()
+                .fold(filter, EnvFilter::add_directive),
+        );
     let begun = match style {
         Style::Text => builder.map_event_format(WithAudit).try_init(),
         Style::Json => {

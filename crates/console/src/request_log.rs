@@ -4,8 +4,11 @@
 //! During an outage every request is slow, so only a limited number of lines is logged in each time
 //! window. Further requests are "suppressed": they are only counted. Each client may use only a
 //! part of a window's lines, so that a busy client doesn't hide the others.
+//!
+//! This module also has the switch for the gateway's part of the audit log.
 
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,6 +26,20 @@ const MAX_LINES: usize = 100;
 const MAX_SIMILAR_LINES: usize = 5;
 
 static SLOW_LOG: OnceLock<SlowLog> = OnceLock::new();
+static IS_AUDITED: AtomicBool = AtomicBool::new(false);
+
+/// Applies the logging settings of a process that may run a gateway. Like
+/// [`SlowLog::configure`], it does nothing unless the process's ordinary log is set up.
+pub fn configure(settings: &Settings) {
+    SlowLog::configure(settings);
+    IS_AUDITED.fetch_or(settings.audit_log && log::has_begun(), Relaxed);
+}
+
+/// Whether this process's gateway writes to the audit log.
+#[inline]
+pub fn is_audited() -> bool {
+    IS_AUDITED.load(Relaxed)
+}
 
 /// The slow request log of this process.
 #[derive(Debug)]

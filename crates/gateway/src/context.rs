@@ -22,6 +22,7 @@ use synod_protocol::{Receipt, Revision};
 use tonic::{Code, Status};
 
 use crate::api::etcdserverpb::ResponseHeader;
+use crate::audit::{PendingWrite, Requester, Written};
 use crate::authentication::Logins;
 use crate::convert::etcd_revision;
 use crate::count_cache::CountCache;
@@ -73,6 +74,8 @@ pub(crate) struct CallContext {
     pub(crate) membership: Arc<Membership>,
     pub(crate) logins: Arc<Logins>,
     pub(crate) limiter: Arc<CallerLimiter>,
+    /// Present only while the audit log is enabled. Each request then has a context of its own.
+    pub(crate) requester: Option<Requester>,
 }
 
 impl CallContext {
@@ -82,13 +85,17 @@ impl CallContext {
     /// without a leader, it may not have done so yet, and an outdated quota may reject the write. A
     /// rejected write has no effect, so this function then waits until the quota is set, and runs
     /// the write again.
-    pub(crate) async fn under_current_quota<T, F: Future<Output = Result<T, CallError>>>(
+    pub(crate) async fn under_current_quota<T: Written, F: Future<Output = Result<T, CallError>>>(
         &self,
         write: impl Fn() -> F,
     ) -> Result<T, CallError> {
         loop {
             let awaiting_quota = self.membership.registry().filter(|registry| !registry.is_quota_applied());
-            let registry = match (write().await, awaiting_quota) {
+            let pending = PendingWrite::begin(self.requester.as_ref());
+            let result = write().await;
+            pending.end(&result);
+
+            let registry = match (result, awaiting_quota) {
                 (Err(CallError::Failed(Failure::Refused(Refusal::FULL))), Some(registry)) => registry,
                 (result, _) => return result,
             };
@@ -117,8 +124,19 @@ impl CallContext {
         &self,
         operation: Operation<Bytes>,
     ) -> Result<Option<ResponseHeader>, EtcdError> {
-        let (outcome, receipt) = self.client.write_with_receipt(operation).await?;
+        let (outcome, receipt) = self.write_with_receipt(operation).await?;
         self.header_of_write(outcome, receipt).await
+    }
+
+    /// Like [`Client::write_with_receipt`], but also adds the requester to the audit log.
+    pub(crate) async fn write_with_receipt(
+        &self,
+        operation: Operation<Bytes>,
+    ) -> Result<(Outcome, Option<Receipt>), CallError> {
+        let pending = PendingWrite::begin(self.requester.as_ref());
+        let result = self.client.write_with_receipt(operation).await;
+        pending.end(&result);
+        result
     }
 
     /// Returns the response header for a write other than a put or a transaction. The `receipt` is

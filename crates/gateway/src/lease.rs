@@ -59,7 +59,7 @@ impl CallContext {
         let (id, (outcome, receipt)) = loop {
             let id = named.unwrap_or_else(new_lease_id);
             let grant = Operation::Grant { lease: id, ttl_ms: ttl.unsigned_abs() * 1_000 };
-            match self.client.write_with_receipt(grant).await {
+            match self.write_with_receipt(grant).await {
                 // Another grant of the same microsecond has drawn this id.
                 Err(CallError::Failed(Failure::Refused(Refusal::LeaseExists))) if named.is_none() => {}
                 written => break (id, written?),

@@ -16,6 +16,7 @@
 //! | etcd's vocabulary | [`api`], `convert`, `error`, `version`, [`settings`] |
 
 pub mod api;
+mod audit;
 mod auth;
 mod authentication;
 mod cluster;

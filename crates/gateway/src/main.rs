@@ -124,7 +124,7 @@ async fn run(flags: Flags) -> Result<()> {
     overrides.retain(|it| synod_protocol::cluster::Settings::LOG_KEYS.contains(&it.key.as_str()));
     overrides.extend(synod_console::memory::environment_override());
     let (mut cluster, settings) = flags.cluster.load_with_settings(&overrides)?;
-    synod_console::request_log::SlowLog::configure(&settings);
+    synod_console::request_log::configure(&settings);
     synod_daemon::fit_to_memory(&mut cluster, &settings);
 
     let file = flags.cluster.cluster.unwrap_or_default();

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use synod_protocol::message::{LearnerStatus, Subscribe};
-use synod_protocol::{ClusterId, ClusterVersion, LearnerId, Slot};
+use synod_protocol::{ClientId, ClusterId, ClusterVersion, LearnerId, Slot};
 use synod_store::history::{History, HistoryStore, ResumeState};
 use synod_store::{MemoryStorage, StateMachine, Storage};
 
@@ -267,5 +267,16 @@ impl<S: Storage> Learner<S> {
     /// How many snapshots this incarnation has installed.
     pub fn installed(&self) -> u64 {
         self.snapshot_receiver.installed()
+    }
+
+    pub(crate) fn on_client_disconnect(&mut self, client: ClientId) {
+        self.admission.on_disconnect(client);
+        self.sessions.on_disconnect(client);
+        self.quorum_reads.on_disconnect(client);
+        self.range_queries.on_disconnect(client);
+        self.watches.on_disconnect(client);
+        self.history.on_disconnect(client);
+        self.tombstones.on_disconnect(client);
+        self.snapshot_sender.on_client_disconnect(client);
     }
 }

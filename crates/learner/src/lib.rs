@@ -51,7 +51,7 @@ use synod_protocol::message::{
     ToLearner, ToProposer,
 };
 use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
-use synod_protocol::transport::handshake::{Members, NodeIdentity};
+use synod_protocol::transport::handshake::{Members, NodeIdentity, SocketAddr};
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
     ClientId, ClusterId, ClusterVersion, Control, HaltCause, Handicap, LearnerId, NodeId, Profile,
@@ -354,17 +354,6 @@ impl<S: Storage> Learner<S> {
         self.handle_arrived_watches(effects);
     }
 
-    fn on_client_disconnect(&mut self, client: ClientId) {
-        self.admission.on_disconnect(client);
-        self.sessions.on_disconnect(client);
-        self.quorum_reads.on_disconnect(client);
-        self.range_queries.on_disconnect(client);
-        self.watches.on_disconnect(client);
-        self.history.on_disconnect(client);
-        self.tombstones.on_disconnect(client);
-        self.snapshot_sender.on_client_disconnect(client);
-    }
-
     /// Checks the invariants of all subsystems. That walks their tables, so it is done at the rare
     /// ticks of session expiry, never for a single put or get.
     fn assert_invariants(&mut self) {
@@ -628,6 +617,10 @@ impl<S: Storage> Role for Learner<S> {
         self.state.machine.authorizer().is_out_of_quota()
     }
 
+    fn is_loading(&self) -> bool {
+        self.state.stage().is_loading()
+    }
+
     fn expired_leases(&self) -> Option<u64> {
         Some(self.state.expired_leases)
     }
@@ -737,6 +730,10 @@ impl<S: Storage> Role for Learner<S> {
 
     fn on_caller(&mut self, client: ClientId, address: CallerId) {
         self.admission.on_connect(client, address);
+    }
+
+    fn on_client_address(&mut self, client: ClientId, address: SocketAddr) {
+        self.sessions.on_client_address(client, address, &self.state);
     }
 
     fn end_of_batch(&mut self, effects: &mut Out) {

@@ -12,13 +12,15 @@
 //! them from that cache when the client reattaches, or when a snapshot has skipped their slots.
 
 mod attachments;
+mod audit;
 mod expiry;
 mod forward;
 mod receipts;
 
 use synod_protocol::Receipt;
-use synod_protocol::command::{Opened, Outcome, SessionId};
+use synod_protocol::command::{Opened, Outcome, Reply, SessionId};
 use synod_protocol::message::{Attach, AttachState, ToClient};
+use synod_protocol::transport::handshake::SocketAddr;
 use synod_protocol::{ClientId, Slot};
 use synod_store::{ApplyResult, Storage, TxnResults};
 use tracing::{debug, info, warn};
@@ -29,6 +31,8 @@ use crate::outbox::Outbox;
 use crate::state::State;
 use crate::timer::Out;
 use attachments::Attachments;
+pub(crate) use audit::AuditedWrite;
+use audit::ClientAddresses;
 pub(crate) use expiry::SessionExpiry;
 pub(crate) use forward::Forwarder;
 use receipts::Receipts;
@@ -38,12 +42,40 @@ use receipts::Receipts;
 pub(crate) struct Sessions {
     attachments: Attachments,
     receipts: Receipts,
+    addresses: ClientAddresses,
 }
 
 impl Sessions {
     pub(crate) fn new(config: &Config) -> Sessions {
         let attachments = Attachments::new(config.limits.sessions.saturating_mul(2));
-        Sessions { attachments, receipts: Receipts::default() }
+        Sessions { attachments, receipts: Receipts::default(), addresses: ClientAddresses::default() }
+    }
+
+    pub(crate) fn on_client_address<S: Storage>(
+        &mut self,
+        client: ClientId,
+        address: SocketAddr,
+        state: &State<S>,
+    ) {
+        if state.audits {
+            self.addresses.on_connect(client, address);
+        }
+    }
+
+    /// Logs the address of the client that has sent a write, if that client is attached here.
+    pub(crate) fn audit(&self, session: SessionId, write: AuditedWrite) {
+        if let Some(client) = self.client(session) {
+            self.addresses.log(client, self.receipts.is_gateway(client), write);
+        }
+    }
+
+    /// Sends a cached reply. The client wasn't attached here when the write was applied, and the
+    /// learner that it was attached to may have failed. So the write gets a client line here.
+    fn push_cached_reply(&self, client: ClientId, reply: Reply, outbox: &mut Outbox) {
+        if let Some(write) = AuditedWrite::of(&reply) {
+            self.addresses.log(client, self.receipts.is_gateway(client), write);
+        }
+        outbox.push_reply(client, reply);
     }
 
     /// Marks this connection as a gateway's, so that it gets receipts.
@@ -104,7 +136,7 @@ impl Sessions {
         pending.truncate(usize::try_from(state.config.limits.session_window).unwrap_or(usize::MAX));
         self.receipts.resend(from, session, &pending, effects);
         for reply in state.machine.cached_replies(session, &pending) {
-            outbox.push_reply(from, reply);
+            self.push_cached_reply(from, reply, outbox);
         }
     }
 
@@ -242,7 +274,9 @@ impl Sessions {
         self.receipts.on_installed(machine);
         for (session, client) in self.attachments.opened_up_to(machine.applied()) {
             if admission.may_attach(client, session, state) {
-                machine.all_cached_replies(session).for_each(|reply| outbox.push_reply(client, reply));
+                machine
+                    .all_cached_replies(session)
+                    .for_each(|reply| self.push_cached_reply(client, reply, outbox));
                 effects.send(client, ToClient::Attached { session: Some(session), state: AttachState::Open });
             } else {
                 self.attachments.detach(session);
@@ -262,6 +296,7 @@ impl Sessions {
     pub(crate) fn on_disconnect(&mut self, client: ClientId) {
         self.attachments.remove_client(client);
         self.receipts.on_disconnect(client);
+        self.addresses.on_disconnect(client);
     }
 
     pub(crate) fn assert_invariants(&self) {

@@ -29,6 +29,7 @@ mod timers;
 
 use std::time::Duration;
 
+use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::random::Random;
 use synod_protocol::role::{ControlEffects, Delay, Effects, NamedTimer, Persist, Role, TimerCommand};
 use synod_protocol::{Cluster, Control, Halt, NodeId, Pace};
@@ -362,7 +363,10 @@ impl<R: Role> Process<R> {
                 Notification::Transfer(peer, is_under_way) => {
                     self.role.on_transfer(peer, is_under_way, batch)
                 }
-                Notification::Caller(client, caller) => self.role.on_caller(client, caller),
+                Notification::Caller(client, address) => {
+                    self.role.on_caller(client, CallerId::of_address(address.ip()));
+                    self.role.on_client_address(client, address);
+                }
                 Notification::Placement(placement) => self.role.on_placement(&placement),
                 Notification::Timeouts(timeouts) => self.role.on_times(timeouts),
                 Notification::Halt(halt) => batch.halt_for(halt),

@@ -32,10 +32,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use synod_protocol::advice::Deployment;
-use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::random::Random;
 use synod_protocol::role::ProtocolViolation;
-use synod_protocol::transport::handshake::{Greeting, Members, NodeIdentity};
+use synod_protocol::transport::handshake::{Greeting, Members, NodeIdentity, SocketAddr};
 use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::{
     ClientId, Cluster, ClusterId, ClusterVersion, Control, DiskPositions, Halt, HaltCause, NodeId, Placement,
@@ -69,8 +68,8 @@ pub(crate) enum Notification {
     Link(NodeId, bool),
     /// A transfer to or from a peer has made progress (`true`), or has ended.
     Transfer(NodeId, bool),
-    /// A client counts as this caller for fair scheduling.
-    Caller(ClientId, CallerId),
+    /// A client has connected from this address.
+    Caller(ClientId, SocketAddr),
     /// Sites or priorities have changed.
     Placement(Placement),
     /// Round trips or syncs have changed.

@@ -14,6 +14,9 @@ use crate::txn::{Action, FlatTxn};
 
 /// The `tracing` target of the audit log.
 pub const AUDIT_TARGET: &str = "audit";
+/// The `tracing` target of the audit log's *client lines*, which give the address that a write came
+/// from. Only the process that served the client knows it, so these lines differ between processes.
+pub const AUDIT_CLIENT_TARGET: &str = "audit_client";
 /// The `tracing` target of the slow request log.
 pub const SLOW_TARGET: &str = "slow_request";
 

@@ -10,6 +10,7 @@
 mod write_ahead;
 
 use std::fmt::Debug;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::advice::Deployment;
@@ -152,6 +153,12 @@ pub trait Role {
         false
     }
 
+    /// For a learner, whether a restore, recovery or import is unfinished. It is only for display.
+    #[doc(hidden)]
+    fn is_loading(&self) -> bool {
+        false
+    }
+
     /// Messages are about to be handled. `now_us` returns the microseconds since 1970. This time is
     /// only for display: no behaviour of a role may depend on it.
     fn on_clock(&mut self, _now_us: &dyn Fn() -> u64) {}
@@ -174,6 +181,10 @@ pub trait Role {
 
     /// A connected client counts as this caller, derived from its address.
     fn on_caller(&mut self, _client: ClientId, _address: CallerId) {}
+
+    /// A client has connected from this address. It is only for the audit log.
+    #[doc(hidden)]
+    fn on_client_address(&mut self, _client: ClientId, _address: SocketAddr) {}
 
     /// All events of the batch were handled. The role sends here what it has grouped.
     fn end_of_batch(&mut self, effects: &mut Effects<Self::Record, Self::Timer>);

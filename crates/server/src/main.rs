@@ -196,7 +196,7 @@ impl Flags {
         let (mut cluster, settings) = self.cluster.load_with_settings(&overrides)?;
         synod_daemon::fit_to_memory(&mut cluster, &settings);
         synod_daemon::warn_of_settings(&cluster, &settings, &unknown);
-        synod_console::request_log::SlowLog::configure(&settings);
+        synod_console::request_log::configure(&settings);
         synod_daemon::track_cluster_file(&self.cluster, overrides, &cluster);
         Ok((cluster, settings))
     }

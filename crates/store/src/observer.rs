@@ -116,6 +116,10 @@ pub trait ApplyObserver {
         false
     }
 
+    /// Reports a session's write that the audit log has recorded, with the fields of its line.
+    #[doc(hidden)]
+    fn audited(&mut self, _session: SessionId, _time_us: u64, _revision: Revision, _changed_keys: bool) {}
+
     /// Reports that a lease has expired.
     #[doc(hidden)]
     fn lease_expired(&mut self) {}

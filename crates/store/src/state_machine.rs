@@ -343,7 +343,7 @@ impl<S: Storage> StateMachine<S> {
         };
         let outcome = context.apply((id, sequence), session.actor.as_deref(), operation);
         if let (Some(_), Ok(outcome)) = (audited_user, outcome) {
-            context.audit_call(operation, outcome);
+            context.audit_call(id, operation, outcome);
         }
 
         let outcome = outcome.unwrap_or_else(Outcome::Refused);

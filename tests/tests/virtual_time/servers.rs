@@ -1,5 +1,6 @@
 //! Whole servers on virtual hosts: from a cluster file, and in etcd's place.
 
+mod audit;
 mod churn;
 mod claims;
 mod condition;

@@ -80,7 +80,7 @@ impl CallContext {
         // already.
         let before = Revision(revision.0.saturating_sub(1));
         let read = self.admin_client.list(KeyRange::none()).at(before).with(Consistency::Stale).next().await;
-        let (outcome, receipt) = self.client.write_with_receipt(Operation::Compact { revision }).await?;
+        let (outcome, receipt) = self.write_with_receipt(Operation::Compact { revision }).await?;
         if receipt.is_none() && matches!(read, Err(CallError::Failed(Failure::Compacted { .. }))) {
             return Err(EtcdError::Compacted);
         }

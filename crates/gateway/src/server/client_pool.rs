@@ -82,6 +82,7 @@ impl ClientPool {
             membership,
             logins,
             limiter,
+            requester: None,
         });
         ClientPool {
             cluster,

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::audit::Requester;
 use crate::authentication::identity::claimed_user;
 use crate::context::CallContext;
 use crate::error::EtcdError;
@@ -321,7 +322,7 @@ impl Connection {
             self.pool.context_for(&mut request, identity, &self.anonymous).await
         };
 
-        let ctx = match found {
+        let mut ctx = match found {
             Ok(ctx) if ctx.subject() == Some("") => self.limited_by_address(&ctx),
             Ok(ctx) => ctx,
             Err(error @ EtcdError::BadToken) if is_watch => {
@@ -346,6 +347,12 @@ impl Connection {
         }
         if ctx.membership.poller().is_unsettled() {
             Box::pin(ctx.membership.poller().settle()).await;
+        }
+
+        if synod_console::request_log::is_audited() {
+            let requester =
+                Requester::new(self.peer.address(), recorder.method(), Arc::<CallContext>::clone(&ctx));
+            Arc::make_mut(&mut ctx).requester = Some(requester);
         }
 
         let version = request.version();

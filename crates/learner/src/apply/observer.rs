@@ -7,6 +7,7 @@
 //! - Collect what this learner's clients wait for: the results of transactions, and receipts. A
 //!   receipt has the extra details that a gateway needs for an etcd response, such as the revision.
 //! - Count the expired leases.
+//! - Add the addresses of attached clients to the audit log.
 //!
 //! None of this is replicated state, so it may differ between learners without violating S7 (all
 //! learners have the same state).
@@ -20,7 +21,7 @@ use synod_store::{ApplyObserver, TxnResults};
 
 use crate::admission::Admission;
 use crate::range_delete::{DeleteResults, TombstoneCollector};
-use crate::session::Sessions;
+use crate::session::{AuditedWrite, Sessions};
 
 pub(super) struct SlotObserver<'a> {
     history: &'a mut History,
@@ -106,6 +107,10 @@ impl ApplyObserver for SlotObserver<'_> {
 
     fn audits(&self) -> bool {
         self.audits
+    }
+
+    fn audited(&mut self, session: SessionId, time_us: u64, revision: Revision, changed_keys: bool) {
+        self.sessions.audit(session, AuditedWrite { time_us, revision: Some(revision), changed_keys });
     }
 
     fn lease_expired(&mut self) {

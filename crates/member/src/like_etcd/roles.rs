@@ -108,7 +108,7 @@ impl MemberRoles {
             .context("the peer certificates can't be used")?;
         home.save(&security)?;
         synod_daemon::warn_of_settings(&cluster, &settings, &[]);
-        synod_console::request_log::SlowLog::configure(&settings);
+        synod_console::request_log::configure(&settings);
 
         let affiliation = Affiliation::of_server(&cluster, Some(home.record.known.list.cluster_id));
         home.record.known.cluster.inspect(|id| affiliation.bind(&Profile::new(*id)));

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use synod_protocol::advice::Remedy;
 use synod_protocol::cluster::Protection;
-use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::transport::handshake::{
     self, CallbackRequest, DialAttempt, Greeting, HandshakeRefusal, Hello, SocketAddr,
 };
@@ -239,7 +238,7 @@ impl Network {
         debug!(peer = %hello.from, "caller connected");
         self.open(now, hello.from, connection);
         if let NodeId::Client(client) = hello.from {
-            self.notifications.push_back(Notification::Caller(client, CallerId::of_address(address.ip())));
+            self.notifications.push_back(Notification::Caller(client, address));
         }
     }
 

@@ -311,6 +311,16 @@ impl Outcome {
         self == Outcome::LIMIT_COUNTING
     }
 
+    /// The revision of the write, if it has changed any keys.
+    #[doc(hidden)]
+    pub fn written_revision(self) -> Option<Revision> {
+        match self {
+            Outcome::Put { revision } => Some(revision),
+            Outcome::Deleted { revision } | Outcome::Txn { revision, .. } => revision,
+            _ => None,
+        }
+    }
+
     /// The outcome of an administrative command that has a number for its result.
     #[doc(hidden)]
     pub fn number(number: u64) -> Outcome {

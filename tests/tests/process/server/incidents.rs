@@ -133,6 +133,76 @@ fn the_audit_log_has_each_change_with_its_user_and_without_its_value() {
 }
 
 #[test]
+fn the_audit_log_has_the_address_of_each_writes_client() {
+    let Some(scene) = &Scene::new("incident-audit-client", &[]) else { return };
+    let server = start(scene, "--log error --set audit_log=true");
+    let etcd = |path: &str, body: &str| gateway(scene, path, &format!("--interface 127.0.0.9 -d {body}"));
+    synod(scene, "put c/1 secret");
+    etcd("v3/kv/put", r#"{"key":"Yy8y"}"#);
+    etcd("v3/kv/deleterange", r#"{"key":"Yy8y"}"#);
+    etcd("v3/lease/grant", r#"{"ID":7,"TTL":600}"#);
+    etcd("v3/lock/lock", r#"{"name":"Yy9s","lease":7}"#);
+    etcd("v3/lease/revoke", r#"{"ID":7}"#);
+    synod(scene, "delete c/1");
+
+    // These change nothing, so they must not claim the revision of another client's write.
+    etcd("v3/kv/deleterange", r#"{"key":"Yy8y"}"#);
+    etcd("v3/kv/put", r#"{"key":"Yi8x"}"#);
+    etcd(
+        "v3/kv/txn",
+        r#"{"compare":[{"key":"Yy8y","version":5}],"success":[{"request_put":{"key":"Yy8y"}}]}"#,
+    );
+    assert!(!scene.run("synod", "--cluster c.toml delete c/1").0);
+    synod(scene, "role remove r");
+    server.terminate();
+
+    let log = scene.read("log");
+    let mut lines = fields(&log, "client revision method changed_keys");
+    let native = lines[0][0].clone();
+    assert!(native.as_str().unwrap().starts_with("127.") && native != "127.0.0.9", "{log}");
+    lines.retain(|line| line[1] != 0);
+    let expected = json!([
+        [native, 1, null, true],
+        ["127.0.0.9", 2, "Put", true],
+        ["127.0.0.9", 3, "DeleteRange", true],
+        ["127.0.0.9", 3, "LeaseGrant", false],
+        ["127.0.0.9", 4, "Lock", true],
+        ["127.0.0.9", 5, "LeaseRevoke", true],
+        [native, 6, null, true],
+        [native, 6, null, false],
+    ]);
+    assert_eq!(Value::from(lines), expected, "{log}");
+}
+
+#[test]
+fn the_audit_log_describes_changes_of_users_and_roles_without_secrets() {
+    let Some(scene) = &Scene::new("incident-audit-auth", &[]) else { return };
+    let server = start(scene, "--log error --set audit_log=true");
+    let as_operator = |path: &str, body: &str| {
+        scene
+            .curl(&format!("--cacert keys/ca.pem --cert keys/client.pem https://@0/v3/auth/{path} -d {body}"))
+    };
+    as_operator("user/add", r#"{"name":"bob","password":"secret"}"#);
+    as_operator("user/changepw", r#"{"name":"bob","password":"secret2"}"#);
+    server.terminate();
+
+    let log = scene.read("log");
+    let lines = fields(&log, "change target_user role permission permission_key permission_range_end");
+    let expected = json!([
+        ["role_add", null, "r", null, null, null],
+        ["role_grant_permission", null, "r", "read-write", "a/", "a0"],
+        ["role_grant_permission", null, "r", "read-write", "a/x/", "a/x0"],
+        ["role_grant_permission", null, "r", "read-write", "c/", "c0"],
+        ["user_add", "ann", null, null, null, null],
+        ["user_grant_role", "ann", "r", null, null, null],
+        ["user_add", "bob", null, null, null, null],
+        ["password_set", "bob", null, null, null, null],
+    ]);
+    assert_eq!(Value::from(lines), expected, "{log}");
+    assert!(!log.contains("secret") && !log.contains('$'), "{log}");
+}
+
+#[test]
 fn s9_a_retried_write_has_one_audit_line() {
     struct Auditor;
     impl ApplyObserver for Auditor {
