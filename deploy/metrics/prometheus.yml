@@ -1,5 +1,6 @@
-# For Prometheus, with the cluster of deploy/local.toml: prometheus --config.file deploy/metrics/prometheus.yml
-# Every process tells its numbers at its own port, under /metrics. List a synod-server once, at the port of one of its roles.
+# Scrapes the cluster of deploy/local.toml. Run it with: prometheus --config.file deploy/metrics/prometheus.yml
+# Every process serves /metrics at its own port. List a synod-server only once, at the port of one of its roles.
+# The alerting rules treat each job as one cluster, so add a job for each further cluster.
 global:
   scrape_interval: 3s
   evaluation_interval: 2s

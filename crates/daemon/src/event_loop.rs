@@ -634,7 +634,7 @@ where
                 }
             }
             // The HTTP client may have disconnected, so a failure to reply is ignored.
-            Chore::Scrape(reply) => drop(reply.send(self.metrics_snapshot()?)),
+            Chore::Scrape(reply) => drop(reply.send(self.metrics_snapshot(now)?)),
             Chore::Examine(reply) => drop(reply.send(self.examine(now)?)),
             Chore::Verify(reply) => drop(reply.send(self.verify_files()?)),
             Chore::TryRead(probe) => {
@@ -719,18 +719,9 @@ where
         Ok(status.expect("every role answers this at once"))
     }
 
-    fn metrics_snapshot(&mut self) -> Result<MetricsSnapshot, Halt> {
-        let status = self.status()?;
-        let own = self.process.network.node;
-
+    fn metrics_snapshot(&mut self, now: Duration) -> Result<MetricsSnapshot, Halt> {
+        let report = self.examine(now)?;
         let (network, cluster) = (&self.process.network, self.process.network.cluster());
-        let peers =
-            cluster.nodes().filter(|(node, _)| cluster.dials(own, *node) || cluster.dials(*node, own));
-        let peer_status = |(node, _)| PeerStatus {
-            node,
-            is_up: network.is_connected(node),
-            round_trip: network.round_trip_time(node),
-        };
 
         let site_losses = self.process.role.usable_members().map(|usable| {
             let (file, edits) = network.placement();
@@ -741,9 +732,14 @@ where
         Ok(MetricsSnapshot {
             site_losses: site_losses.unwrap_or_default(),
             symptoms: self.monitor.symptoms(self.recorder.start().elapsed(), network),
-            node: own,
+            node: network.node,
             cluster: cluster.clone(),
-            status,
+            troubles: report.troubles(),
+            status: report.status,
+            files: self.examiner.files().report(network),
+            is_disk_exhausted: self.disk.is_exhausted(),
+            is_stalled: self.process.role.stall_report().is_some(),
+            is_loading: self.process.role.is_loading(),
             spare_disks: self.process.role.spare_disks(),
             history_truncations: self.process.role.history_truncations(),
             memory: self.disk.memory(),
@@ -752,7 +748,7 @@ where
             complaints: network.complaints.clone(),
             dropped: self.transport.dropped().count(),
             connections: network.connections(),
-            peers: peers.map(peer_status).collect(),
+            peers: PeerStatus::all(network),
             received_bytes: self.received_bytes,
             sent_bytes: self.transport.sent_bytes(),
             health: self.health(),

@@ -8,12 +8,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use synod_console::MetricsPage;
-use synod_process::ErrorCounters;
+use synod_process::{ErrorCounters, Network};
 use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::message::{Formation, PhaseName, Status};
 use synod_protocol::trace::events::{Counters, Health};
 use synod_protocol::trace::histogram::DurationHistogram;
-use synod_protocol::{Ballot, Cluster, ClusterVersion, MemoryReport, NodeId, Site, Slot, Symptom};
+use synod_protocol::{
+    Ballot, Cluster, ClusterVersion, FileReport, MemoryReport, NodeId, RoleProblem, Site, Slot, Symptom,
+    Trouble, TroubleKind,
+};
 
 use crate::data_dir::used_bytes;
 
@@ -30,6 +33,16 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) received_bytes: u64,
     /// The role's status.
     pub(crate) status: Status,
+    /// The problems that the role's probes and health report show.
+    pub(crate) troubles: Vec<Trouble>,
+    /// The problems that a restart would find in the cluster file and the certificates.
+    pub(crate) files: FileReport,
+    /// Whether an acceptor may have no space for its next vote.
+    pub(crate) is_disk_exhausted: bool,
+    /// Whether a learner has stopped applying slots.
+    pub(crate) is_stalled: bool,
+    /// Whether a learner knows of an unfinished restore, recovery or import.
+    pub(crate) is_loading: bool,
     /// Disks that may be lost, if the role knows.
     pub(crate) spare_disks: Option<SpareDisks>,
     /// How often the disk has cut a learner's history short.
@@ -67,6 +80,45 @@ pub(crate) struct PeerStatus {
     pub(crate) round_trip: Option<Duration>,
 }
 
+impl PeerStatus {
+    pub(crate) fn all(network: &Network) -> Vec<PeerStatus> {
+        let cluster = network.cluster();
+        let is_peer =
+            |node: &NodeId| cluster.dials(network.node, *node) || cluster.dials(*node, network.node);
+        let status = |node| PeerStatus {
+            node,
+            is_up: network.is_connected(node),
+            round_trip: network.round_trip_time(node),
+        };
+        cluster.nodes().map(|(node, _)| node).filter(is_peer).map(status).collect()
+    }
+}
+
+/// The facts from which the alerting rules derive the same verdict as `synod status`. The test of
+/// alerts compares the two.
+impl MetricsSnapshot {
+    /// Whether the role would do its job at this moment, if its links worked.
+    fn is_active(&self) -> bool {
+        match RoleProblem::of(&self.status) {
+            None => !self.is_disk_exhausted,
+            Some(RoleProblem::NoCheckpoints) => !self.is_stalled,
+            Some(_) => false,
+        }
+    }
+
+    /// Whether the cluster could depend on the role if another member failed.
+    fn is_reliable(&self) -> bool {
+        // An exhausted storage quota is a problem of the whole cluster.
+        let is_healthy = self.troubles.iter().all(|trouble| trouble.kind == TroubleKind::NoSpace);
+        let can_restart = !self.files.is_unusable && self.files.peer_certificate.is_none();
+        self.is_active() && is_healthy && can_restart && !self.is_corrupt()
+    }
+
+    fn is_corrupt(&self) -> bool {
+        self.scrub.as_ref().is_some_and(|scrub| !scrub.unrepaired.is_empty())
+    }
+}
+
 fn is_open(formation: &Formation) -> bool {
     matches!(formation, Formation::Open { .. })
 }
@@ -76,6 +128,7 @@ pub(crate) fn render(snapshot: &MetricsSnapshot) -> MetricsPage {
     let mut page = Page::default();
     page.common(snapshot);
     page.symptoms_and_sites(snapshot);
+    page.fault_tolerance(snapshot);
     match &snapshot.status {
         Status::Acceptor(status) => {
             let quorums = &snapshot.cluster.quorums;
@@ -165,6 +218,16 @@ pub(crate) fn render(snapshot: &MetricsSnapshot) -> MetricsPage {
             let (quota, used) = status.total.map_or((0, 0), |quota| (quota.most_bytes, quota.bytes));
             page.gauge("learner_quota_bytes", "The storage quota; 0 if there is none", quota);
             page.gauge("learner_quota_used_bytes", "Bytes that count towards the storage quota", used);
+            page.gauge(
+                "learner_quota_exceeded",
+                "Whether the storage quota is refusing writes",
+                u8::from(snapshot.troubles.iter().any(|trouble| trouble.kind == TroubleKind::NoSpace)),
+            );
+            page.gauge(
+                "learner_loading",
+                "Whether a restore, recovery or import is unfinished",
+                u8::from(snapshot.is_loading),
+            );
             page.counter("learner_writes_total", "Writes that it answered", snapshot.counts.writes);
             page.counter("learner_reads_total", "Reads that it answered", snapshot.counts.reads);
             page.0
@@ -256,6 +319,31 @@ impl Page {
         );
         for (site, obstacle) in site_losses {
             self.0.labelled([("site", site)], f64::from(obstacle.is_none()));
+        }
+    }
+
+    fn fault_tolerance(&mut self, snapshot: &MetricsSnapshot) {
+        self.gauge(
+            "active",
+            "Whether it can do its job, apart from its links",
+            u8::from(snapshot.is_active()),
+        );
+        self.gauge(
+            "reliable",
+            "Whether the cluster could depend on it if another member failed",
+            u8::from(snapshot.is_reliable()),
+        );
+
+        // These series name both ends of a link, so that a rule can match it with its reverse.
+        let ends = |peer: NodeId| [("node", snapshot.node), ("peer", peer)];
+        self.0.gauge("synod_peer_reachable", "Whether this peer is connected, and answers in time");
+        for PeerStatus { node, .. } in &snapshot.peers {
+            let is_cut = snapshot.symptoms.iter().any(|symptom| symptom.unreached() == Some(*node));
+            self.0.labelled(ends(*node), f64::from(!is_cut));
+        }
+        self.0.gauge("synod_peer_listed", "Whether the cluster file has this peer's current address");
+        for PeerStatus { node, .. } in &snapshot.peers {
+            self.0.labelled(ends(*node), f64::from(!snapshot.files.unlisted.contains(node)));
         }
     }
 
@@ -372,7 +460,7 @@ impl Page {
             self.gauge(
                 "corrupt",
                 "Whether it has corrupt data that isn't repaired yet",
-                u8::from(!scrub.unrepaired.is_empty()),
+                u8::from(snapshot.is_corrupt()),
             );
         }
     }

@@ -15,6 +15,10 @@ use crate::scrub::ScrubReport;
 /// every learner lags a little.
 const MAX_LAG_SLOTS: u64 = 1_000;
 
+/// A peer with a round trip of this length or more counts as unreachable, because this is the
+/// default deadline of a request.
+const MAX_ROUND_TRIP_MS: u64 = 5_000;
+
 /// A daemon's health in the last few seconds, and the sites and priorities that it knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -255,6 +259,16 @@ impl Symptom {
             Symptom::SlowProcess { .. } => "process",
             Symptom::SlowPeer { .. } => "link",
             Symptom::Unreachable(_) => "unreachable",
+        }
+    }
+
+    /// The peer that doesn't answer in time, if that is the symptom.
+    #[doc(hidden)]
+    pub fn unreached(&self) -> Option<NodeId> {
+        match self {
+            Symptom::Unreachable(peer)
+            | Symptom::SlowPeer { peer, round_trip_ms: MAX_ROUND_TRIP_MS.., .. } => Some(*peer),
+            _ => None,
         }
     }
 

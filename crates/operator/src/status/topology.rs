@@ -10,10 +10,6 @@ use std::mem::discriminant;
 
 use synod_protocol::{Cluster, HealthReport, NodeId, Symptom};
 
-/// A peer with a round trip of this length or more counts as unreachable, because this is the
-/// default deadline of a request.
-const MAX_ROUND_TRIP_MS: u64 = 5_000;
-
 pub(super) type Nodes = BTreeSet<NodeId>;
 
 pub(super) fn acceptors(nodes: &Nodes) -> impl Iterator<Item = NodeId> {
@@ -30,12 +26,7 @@ pub(super) fn learners(nodes: &Nodes) -> impl Iterator<Item = NodeId> {
 
 /// The peers that the sender of `report` doesn't reach in time.
 pub(super) fn unreached(report: &HealthReport) -> impl Iterator<Item = NodeId> {
-    report.symptoms.iter().filter_map(|symptom| match symptom {
-        Symptom::Unreachable(peer) | Symptom::SlowPeer { peer, round_trip_ms: MAX_ROUND_TRIP_MS.., .. } => {
-            Some(*peer)
-        }
-        _ => None,
-    })
+    report.symptoms.iter().filter_map(Symptom::unreached)
 }
 
 /// What each member can contribute.

@@ -7,6 +7,7 @@
 //! 3. If every probe passes and no link is broken, the same holds for any one member.
 //! 4. Once the faults are repaired, everything reports itself healthy.
 
+mod alerts;
 mod corrupt_journal;
 mod fleet;
 

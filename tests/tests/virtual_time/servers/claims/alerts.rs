@@ -1,0 +1,272 @@
+//! Compares the shipped alerting rules with the assessment of `synod status`.
+//!
+//! Each seed scrapes a cluster before and after degrading it, and has promtool evaluate the rules.
+//! Both states are jobs of one Prometheus, as two clusters would be. Further jobs have only the
+//! metrics of release 0.1.5, on all processes or on half of them. In each job, these must hold:
+//!
+//! 1. An outage pages, and nothing else is called an outage.
+//! 2. A role's alert pages if the role is configured with spare members, and has none left.
+//! 3. It doesn't page otherwise. The rules may be too cautious only if several links are broken.
+//! 4. Nothing pages for a cluster without a problem.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::process::Command;
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::*;
+
+/// The number of scrapes. The rules see them a minute apart, which covers the delay of every page.
+const SCRAPES: usize = 4;
+const NEW_IN_0_1_6: [&str; 6] = [
+    "synod_active",
+    "synod_reliable",
+    "synod_peer_reachable",
+    "synod_peer_listed",
+    "synod_learner_loading",
+    "synod_learner_quota_exceeded",
+];
+const OUTAGE_ALERTS: &str = "SynodNoLeader|SynodUnavailable";
+
+/// Which processes export only the metrics of release 0.1.5.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Upgrade {
+    Finished,
+    Halfway,
+    NotBegun,
+}
+
+/// The part of an assessment that decides what must page.
+#[derive(Debug, PartialEq)]
+struct Verdict {
+    outage: Option<ProblemKind>,
+    /// For each role's alert, whether the role has lost all its spare members.
+    exhausted: [(&'static str, bool); 3],
+    problems: BTreeSet<ProblemKind>,
+}
+
+impl Verdict {
+    fn of(fleet: &Fleet, seen: &Overview) -> Verdict {
+        let (file, spare) = (&fleet.file, seen.assessment.spare);
+        Verdict {
+            outage: seen.assessment.outage().map(|problem| problem.kind),
+            exhausted: [
+                ("SynodNoMoreFailures", file.quorums.failures_survived() > 0 && spare.acceptors == 0),
+                ("SynodNoSpareProposer", file.proposers.len() > 1 && spare.proposers == 0),
+                ("SynodNoSpareLearner", file.learners.len() > 1 && spare.learners == 0),
+            ],
+            problems: seen.assessment.problems.iter().map(|problem| problem.kind).collect(),
+        }
+    }
+
+    /// PromQL queries that return nothing if the alerts of `job` agree with this verdict.
+    fn violations(&self, job: &str, upgrade: Upgrade) -> Vec<String> {
+        let pages = |names: &str| {
+            format!("ALERTS{{job='{job}', severity='page', alertstate='firing', alertname=~'{names}'}}")
+        };
+        let missing = |names: &str| format!("absent({})", pages(names));
+        match self.outage {
+            Some(ProblemKind::StoreFull) => return vec![missing("SynodClusterFull")],
+            Some(_) => return vec![missing(OUTAGE_ALERTS)],
+            None if self.problems.is_empty() => return vec![pages(".+")],
+            None => {}
+        }
+
+        // Release 0.1.5 doesn't export whether a cluster file is stale.
+        let is_visible = upgrade == Upgrade::Finished || !self.problems.contains(&ProblemKind::StaleFile);
+        let mut violations = vec![pages(OUTAGE_ALERTS)];
+        for (alert, is_exhausted) in self.exhausted {
+            if is_exhausted && is_visible {
+                violations.push(missing(alert));
+            } else if !is_exhausted && !self.problems.contains(&ProblemKind::BrokenLinks) {
+                violations.push(pages(alert));
+            }
+        }
+        violations
+    }
+}
+
+/// The metrics and the assessment of the same period.
+struct Observation {
+    /// For each scrape, the page of each process that has answered.
+    scrapes: Vec<Vec<Option<String>>>,
+    verdict: Verdict,
+    status: String,
+}
+
+impl Observation {
+    async fn of(fleet: &Fleet) -> Observation {
+        for _ in 0..5 {
+            let before = Verdict::of(fleet, &overview(&fleet.file).await);
+            let mut scrapes = Vec::new();
+            for _ in 0..SCRAPES {
+                scrapes.push(join_all(fleet.indices().map(|index| scrape(fleet, index))).await);
+                sleep(Duration::from_millis(300)).await;
+            }
+
+            let seen = overview(&fleet.file).await;
+            let verdict = Verdict::of(fleet, &seen);
+            if verdict == before {
+                return Observation { scrapes, verdict, status: seen.to_string() };
+            }
+        }
+        panic!("the assessment keeps changing");
+    }
+
+    /// The scrapes as promtool's input series.
+    fn series(&self, job: &str, upgrade: Upgrade) -> Vec<Value> {
+        let mut series = BTreeMap::<String, [&str; SCRAPES]>::new();
+        for (minute, pages) in self.scrapes.iter().enumerate() {
+            for (index, page) in pages.iter().enumerate() {
+                let is_old = upgrade == Upgrade::NotBegun || (upgrade == Upgrade::Halfway && index % 2 == 0);
+                let up = if page.is_some() { "up 1" } else { "up 0" };
+                for line in
+                    page.iter().flat_map(|page| page.lines()).filter(|line| is_needed(line)).chain([up])
+                {
+                    let (selector, value) = line.rsplit_once(' ').unwrap();
+                    let (name, labels) = selector.split_once('{').unwrap_or((selector, "}"));
+                    if !(is_old && NEW_IN_0_1_6.contains(&name)) {
+                        let selector = format!("{name}{{job=\"{job}\",instance=\"host{index}\",{labels}");
+                        series.entry(selector).or_insert(["stale"; SCRAPES])[minute] = value;
+                    }
+                }
+            }
+        }
+        series
+            .iter()
+            .map(|(series, values)| json!({ "series": series, "values": values.join(" ") }))
+            .collect()
+    }
+}
+
+/// Whether a line of a page is a sample that a page can depend on. The others only cost time.
+fn is_needed(line: &str) -> bool {
+    (line.starts_with("synod_") && !line.contains("_seconds")) || line.starts_with("etcd_server_has_leader")
+}
+
+async fn scrape(fleet: &Fleet, index: usize) -> Option<String> {
+    let port = if fleet.layout == Layout::Etcd { 2379 } else { 7101 };
+    let address = format!("{}:{port}", fleet.processes[index].host.address());
+    let (code, text) = timeout(Duration::from_secs(10), page(&address, "/metrics")).await.ok()?;
+    (code == 200).then_some(text)
+}
+
+fn assert_alerts_agree(before: &Observation, after: &Observation) {
+    let mut series = Vec::new();
+    let mut queries = Vec::new();
+    for (name, observation) in [("before", before), ("after", after)] {
+        for upgrade in [Upgrade::Finished, Upgrade::Halfway, Upgrade::NotBegun] {
+            let job = format!("synod-{name}-{upgrade:?}");
+            series.extend(observation.series(&job, upgrade));
+            queries.extend(observation.verdict.violations(&job, upgrade));
+        }
+    }
+
+    let last_scrape = format!("{}m", SCRAPES - 1);
+    let is_empty = |query| json!({ "expr": query, "eval_time": last_scrape, "exp_samples": [] });
+    let test = json!({
+        "rule_files": [Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/metrics/alerts.yml")],
+        "evaluation_interval": "1m",
+        "tests": [{
+            "interval": "1m",
+            "input_series": series,
+            "promql_expr_test": Vec::from_iter(queries.into_iter().map(is_empty)),
+        }],
+    });
+
+    // JSON is valid YAML.
+    let file = folder().join("alerts_test.yml");
+    std::fs::write(&file, format!("{test:#}")).unwrap();
+    match Command::new("promtool").args(["test", "rules"]).arg(file).env("TMPDIR", folder()).output() {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            synod_tests::skip("promtool isn't installed; it comes with Prometheus");
+        }
+        output => {
+            let output = output.unwrap();
+            let report = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
+            let Observation { verdict, status, .. } = after;
+            assert!(output.status.success(), "the alerts disagree with {verdict:?}\n{report}\n{status}");
+        }
+    }
+}
+
+async fn check_alerts(mut fleet: Fleet, degrade: impl AsyncFnOnce(&mut Fleet)) {
+    sleep(SETTLING).await;
+    let before = Observation::of(&fleet).await;
+    degrade(&mut fleet).await;
+    sleep(SETTLING).await;
+    assert_alerts_agree(&before, &Observation::of(&fleet).await);
+}
+
+#[test]
+fn alerts_agree_with_the_assessment() {
+    use Fault::*;
+    for_several_seeds(12, async || {
+        let layout = each_of("LAYOUT", &[Layout::Daemons, Layout::Servers, Layout::TwoNames, Layout::Etcd]);
+        let mut kinds = vec![FullDisk, FullStore, Crash, Partition, OneWayCuts, OneWayCuts];
+        kinds.extend(match layout {
+            Layout::Daemons => vec![PeerName, LearnersCutOff, Partition],
+            Layout::Servers | Layout::TwoNames => vec![PeerName, OwnName],
+            Layout::Etcd => vec![],
+        });
+        let mut faults = some(kinds, [1, 1, 2, 3][below(4)]);
+        faults.sort();
+        faults.dedup();
+
+        check_alerts(draw_fleet(layout).await, async |fleet| {
+            for fault in faults {
+                inject(fleet, fault).await;
+            }
+        })
+        .await;
+    });
+}
+
+#[test]
+fn alerts_page_when_a_role_loses_its_last_spare_or_its_last_member() {
+    #[derive(Clone, Copy, Debug)]
+    enum Role {
+        Acceptors,
+        Proposers,
+        Learners,
+    }
+    use Role::*;
+
+    for_seeds(async || {
+        let losses = [
+            (Learners, 3),
+            (Learners, 2),
+            (Learners, 1),
+            (Proposers, 3),
+            (Proposers, 2),
+            (Proposers, 1),
+            (Acceptors, 1),
+        ];
+        let (role, lost) = each_of("LOSS", &losses);
+        let prefix = match role {
+            Acceptors => "a",
+            Proposers => "p",
+            Learners => "l",
+        };
+        check_alerts(Fleet::form(Layout::Daemons, 3).await, async |fleet| {
+            some(running(fleet, prefix), lost).into_iter().for_each(|index| fleet.kill(index));
+        })
+        .await;
+    });
+}
+
+#[test]
+fn alerts_dont_page_for_spare_members_that_were_never_configured() {
+    for_seeds(async || {
+        let (layout, count) = each_of(
+            "SIZE",
+            &[(Layout::Daemons, 1), (Layout::Servers, 1), (Layout::Etcd, 1), (Layout::Daemons, 2)],
+        );
+        check_alerts(Fleet::form(layout, count).await, async |fleet| fleet.kill(running(fleet, "l")[0]))
+            .await;
+    });
+}
