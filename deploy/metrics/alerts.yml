@@ -16,102 +16,102 @@ groups:
         expr: group by (job) ({__name__=~"synod_.+"} or up{job=~".*synod.*"} or up and on (job) last_over_time(job:synod:known[1d]))
 
       # One role of each process. For a separate daemon, this is its only role.
-      - record: instance:synod_daemon:info
+      - record: instance:synod:daemon
         expr: topk by (job, instance) (1, group by (job, instance, node) (synod_info))
 
       # The links that work in both directions. Each appears twice, with `node` and `peer` swapped. Members report only
       # their links to other members, so this excludes observers, and processes that have yet to join or were removed.
-      - record: link:synod_reachable:max
+      - record: link:synod:reachable
         expr: >-
           max by (job, node, peer) (
             synod_peer_reachable or synod_peer_up{node!=""}
-            or synod_peer_up{node=""} * on (job, instance) group_left (node) instance:synod_daemon:info)
-      - record: link:synod_connected:max
+            or synod_peer_up{node=""} * on (job, instance) group_left (node) instance:synod:daemon)
+      - record: link:synod:connected
         expr: >-
-          link:synod_reachable:max == 1 and on (job, node, peer) label_replace(label_replace(label_replace(
-            link:synod_reachable:max == 1, "swap", "$1", "node", "(.+)"), "node", "$1", "peer", "(.+)"), "peer", "$1", "swap", "(.+)")
+          link:synod:reachable == 1 and on (job, node, peer) label_replace(label_replace(label_replace(
+            link:synod:reachable == 1, "swap", "$1", "node", "(.+)"), "node", "$1", "peer", "(.+)"), "peer", "$1", "swap", "(.+)")
 
       # The configured members, including those that are down, and the number of acceptors in a quorum. Only connected
       # members are asked, because other processes may have an outdated list.
-      - record: peer:synod_member:group
-        expr: group by (job, peer) (link:synod_reachable:max and on (job, node) link:synod_connected:max)
-      - record: job:synod_quorum:max
+      - record: peer:synod:member
+        expr: group by (job, peer) (link:synod:reachable and on (job, node) link:synod:connected)
+      - record: job:synod:quorum
         expr: >-
           max by (job) (
-            (synod_quorum{node!=""} or synod_quorum{node=""} * on (job, instance) group_left (node) instance:synod_daemon:info)
-            and on (job, node) link:synod_connected:max)
+            (synod_quorum{node!=""} or synod_quorum{node=""} * on (job, instance) group_left (node) instance:synod:daemon)
+            and on (job, node) link:synod:connected)
           or max by (job) (synod_quorum)
 
       # The acceptors have dropped the slots below the floor. Learners are scraped at other moments than acceptors, so
       # they are compared with a floor that is older than their own samples.
-      - record: job:synod_floor_slot:max
+      - record: job:synod:floor_slot
         expr: max by (job) (min_over_time(synod_acceptor_floor_slot[2m]) and synod_acceptor_floor_slot)
 
       # A member is active if it can do its job. It is reliable if the cluster could also depend on it after another
       # member has failed.
-      - record: instance:synod_inactive:group
+      - record: instance:synod:inactive
         expr: >-
           group by (job, instance, node) (
             synod_active == 0 or synod_acceptor_open == 0 or synod_acceptor_disk_full == 1
             or synod_learner_in_doubt == 1 or synod_learner_transferred_bytes > 0
             or synod_learner_known_slot - synod_learner_applied_slot > 1000
-            or synod_learner_applied_slot + 1 < on (job) group_left job:synod_floor_slot:max)
-      - record: instance:synod_unreliable:group
+            or synod_learner_applied_slot + 1 < on (job) group_left job:synod:floor_slot)
+      - record: instance:synod:unreliable
         expr: >-
           group by (job, instance, node) (
-            instance:synod_inactive:group or synod_reliable == 0 or (synod_healthy == 0 unless synod_reliable)
+            instance:synod:inactive or synod_reliable == 0 or (synod_healthy == 0 unless synod_reliable)
             or synod_corrupt == 1 or synod_learner_disk_full == 1
-            or synod_learner_synced_slot + 1 < on (job) group_left job:synod_floor_slot:max)
+            or synod_learner_synced_slot + 1 < on (job) group_left job:synod:floor_slot)
 
       # The same members by name. The name is in both `node` and `peer`, to match either end of a link.
-      - record: node:synod_active:group
+      - record: node:synod:active
         expr: >-
           label_replace(group by (job, node) (
-            synod_info unless on (job, instance, node) instance:synod_inactive:group
-            unless on (job, instance) instance:synod_inactive:group{node=""}), "peer", "$1", "node", "(.+)")
-      - record: node:synod_reliable:group
+            synod_info unless on (job, instance, node) instance:synod:inactive
+            unless on (job, instance) instance:synod:inactive{node=""}), "peer", "$1", "node", "(.+)")
+      - record: node:synod:reliable
         expr: >-
           label_replace(group by (job, node) (
-            synod_info unless on (job, instance, node) instance:synod_unreliable:group
-            unless on (job, instance) instance:synod_unreliable:group{node=""}), "peer", "$1", "node", "(.+)")
-      - record: link:synod_active:group
-        expr: link:synod_connected:max and on (job, node) node:synod_active:group and on (job, peer) node:synod_active:group
-      - record: link:synod_reliable:group
-        expr: link:synod_connected:max and on (job, node) node:synod_reliable:group and on (job, peer) node:synod_reliable:group
+            synod_info unless on (job, instance, node) instance:synod:unreliable
+            unless on (job, instance) instance:synod:unreliable{node=""}), "peer", "$1", "node", "(.+)")
+      - record: link:synod:active
+        expr: link:synod:connected and on (job, node) node:synod:active and on (job, peer) node:synod:active
+      - record: link:synod:reliable
+        expr: link:synod:connected and on (job, node) node:synod:reliable and on (job, peer) node:synod:reliable
 
       # The cluster serves if its leader reaches a quorum and a learner, and some learner reaches a quorum. A leader
       # doesn't count if it has had slots in flight for two minutes without getting one chosen.
-      - record: node:synod_has_quorum:count
-        expr: count by (job, node) (link:synod_active:group{peer=~"a.+"}) >= on (job) group_left job:synod_quorum:max
-      - record: instance:synod_leader:group
+      - record: node:synod:has_quorum
+        expr: count by (job, node) (link:synod:active{peer=~"a.+"}) >= on (job) group_left job:synod:quorum
+      - record: instance:synod:leader
         expr: >-
           group by (job, instance, node) (
             synod_proposer_leading == 1 unless (
               min_over_time(synod_proposer_slots_in_flight[2m]) > 0 and changes(synod_proposer_chosen_slot[2m]) == 0
               and count_over_time(synod_proposer_chosen_slot[2m]) > 1))
-      - record: job:synod_serving:group
+      - record: job:synod:serving
         expr: >-
           group by (job) (
-            link:synod_active:group{peer=~"l.+"}
-            and on (job, node) (instance:synod_leader:group or synod_info and on (job, instance) instance:synod_leader:group{node=""})
-            and on (job, node) node:synod_has_quorum:count
-            and on (job) node:synod_has_quorum:count{node=~"l.+"})
+            link:synod:active{peer=~"l.+"}
+            and on (job, node) (instance:synod:leader or synod_info and on (job, instance) instance:synod:leader{node=""})
+            and on (job, node) node:synod:has_quorum
+            and on (job) node:synod:has_quorum{node=~"l.+"})
 
       # How many acceptors each proposer and learner could lose. It needs a quorum, and to find the others after a
       # restart, it needs one acceptor that its cluster file lists.
-      - record: node:synod_spare_acceptors:count
+      - record: node:synod:spare_acceptors
         expr: >-
           label_replace(
-            count by (job, node) (link:synod_reliable:group{peer=~"a.+"}) - on (job) group_left job:synod_quorum:max
-            <= count by (job, node) (link:synod_reliable:group{peer=~"a.+"} unless on (job, node, peer) synod_peer_listed == 0) - 1
-            or count by (job, node) (link:synod_reliable:group{peer=~"a.+"} unless on (job, node, peer) synod_peer_listed == 0) - 1,
+            count by (job, node) (link:synod:reliable{peer=~"a.+"}) - on (job) group_left job:synod:quorum
+            <= count by (job, node) (link:synod:reliable{peer=~"a.+"} unless on (job, node, peer) synod_peer_listed == 0) - 1
+            or count by (job, node) (link:synod:reliable{peer=~"a.+"} unless on (job, node, peer) synod_peer_listed == 0) - 1,
           "peer", "$1", "node", "(.+)")
 
       # The pairs of a proposer (`node`) and a learner (`peer`) that could serve together.
-      - record: link:synod_could_serve:group
+      - record: link:synod:could_serve
         expr: >-
-          link:synod_reliable:group{node=~"p.+", peer=~"l.+"}
-          and on (job, node) node:synod_spare_acceptors:count >= 0 and on (job, peer) node:synod_spare_acceptors:count >= 0
+          link:synod:reliable{node=~"p.+", peer=~"l.+"}
+          and on (job, node) node:synod:spare_acceptors >= 0 and on (job, peer) node:synod:spare_acceptors >= 0
 
       # A job that consists of separate gateways has no proposers, so its gateways say whether there is a leader.
       - alert: SynodNoLeader
@@ -127,7 +127,7 @@ groups:
       # This compares samples from several scrapes, so it waits longer. It doesn't repeat the page above.
       - alert: SynodUnavailable
         expr: >-
-          group by (job) (synod_info) unless job:synod_serving:group
+          group by (job) (synod_info) unless job:synod:serving
           unless on (job) ALERTS{alertname="SynodNoLeader", alertstate="firing"}
         for: 1m
         labels: { severity: page }
@@ -142,33 +142,33 @@ groups:
 
       # In an outage, no role has a spare member. The next three alerts don't repeat the outage's page, unless too few
       # acceptors are left.
-      - record: job:synod_outage:group
+      - record: job:synod:outage
         expr: group by (job) (ALERTS{alertname=~"SynodNoLeader|SynodUnavailable", alertstate="firing"})
 
       # An acceptor counts once, even if its server is scraped at several ports.
       - alert: SynodNoMoreFailures
         expr: >-
-          (sum by (job) (synod_acceptor_open{node=""} or max by (job, node) (synod_acceptor_open{node!=""})) <= job:synod_quorum:max
-            or group by (job) (peer:synod_member:group) unless job:synod_outage:group unless on (job) (
-              link:synod_could_serve:group unless on (job) max by (job) (synod_spare_disks{kind="acceptor"}) == 0
-              and on (job, node) node:synod_spare_acceptors:count > 0 and on (job, peer) node:synod_spare_acceptors:count > 0))
-          unless count by (job) (peer:synod_member:group{peer=~"a.+"}) <= job:synod_quorum:max
+          (sum by (job) (synod_acceptor_open{node=""} or max by (job, node) (synod_acceptor_open{node!=""})) <= job:synod:quorum
+            or group by (job) (peer:synod:member) unless job:synod:outage unless on (job) (
+              link:synod:could_serve unless on (job) max by (job) (synod_spare_disks{kind="acceptor"}) == 0
+              and on (job, node) node:synod:spare_acceptors > 0 and on (job, peer) node:synod:spare_acceptors > 0))
+          unless count by (job) (peer:synod:member{peer=~"a.+"}) <= job:synod:quorum
         for: 2m
         labels: { severity: page }
         annotations:
           summary: "Cluster {{ $labels.job }} can't tolerate the failure of another acceptor. Run `synod status`, and start or repair the members and links that it reports."
       - alert: SynodNoSpareProposer
         expr: >-
-          count by (job) (peer:synod_member:group{peer=~"p.+"}) > 1 unless job:synod_outage:group
-          unless count by (job) (group by (job, node) (link:synod_could_serve:group)) > 1
+          count by (job) (peer:synod:member{peer=~"p.+"}) > 1 unless job:synod:outage
+          unless count by (job) (group by (job, node) (link:synod:could_serve)) > 1
         for: 2m
         labels: { severity: page }
         annotations:
           summary: "Cluster {{ $labels.job }} has no proposer left that could replace the leader. Run `synod status`, and start or repair the members and links that it reports."
       - alert: SynodNoSpareLearner
         expr: >-
-          count by (job) (peer:synod_member:group{peer=~"l.+"}) > 1 unless job:synod_outage:group
-          unless count by (job) (group by (job, peer) (link:synod_could_serve:group)) > 1
+          count by (job) (peer:synod:member{peer=~"l.+"}) > 1 unless job:synod:outage
+          unless count by (job) (group by (job, peer) (link:synod:could_serve)) > 1
         for: 2m
         labels: { severity: page }
         annotations:

@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::path::Path;
 use std::process::Command;
 
 use futures::future::join_all;
@@ -30,6 +29,7 @@ const NEW_IN_0_1_6: [&str; 6] = [
     "synod_learner_loading",
     "synod_learner_quota_exceeded",
 ];
+const RULES: &str = include_str!("../../../../../deploy/metrics/alerts.yml");
 const OUTAGE_ALERTS: &str = "SynodNoLeader|SynodUnavailable";
 
 /// Which processes export only the metrics of release 0.1.5.
@@ -68,7 +68,11 @@ impl Verdict {
         let pages = |names: &str| {
             format!("ALERTS{{job='{job}', severity='page', alertstate='firing', alertname=~'{names}'}}")
         };
-        let missing = |names: &str| format!("absent({})", pages(names));
+
+        // Release 0.1.5 doesn't export all problems of a member, such as a disk that has yet to
+        // refuse a vote. Something must still page, but it may be another alert.
+        let is_exact = upgrade == Upgrade::Finished || !self.problems.contains(&ProblemKind::Member);
+        let missing = |names: &str| format!("absent({})", pages(if is_exact { names } else { ".+" }));
         match self.outage {
             Some(ProblemKind::StoreFull) => return vec![missing("SynodClusterFull")],
             Some(_) => return vec![missing(OUTAGE_ALERTS)],
@@ -76,7 +80,7 @@ impl Verdict {
             None => {}
         }
 
-        // Release 0.1.5 doesn't export whether a cluster file is stale.
+        // Nothing in the metrics of release 0.1.5 shows a stale cluster file.
         let is_visible = upgrade == Upgrade::Finished || !self.problems.contains(&ProblemKind::StaleFile);
         let mut violations = vec![pages(OUTAGE_ALERTS)];
         for (alert, is_exhausted) in self.exhausted {
@@ -143,9 +147,13 @@ impl Observation {
     }
 }
 
-/// Whether a line of a page is a sample that a page can depend on. The others only cost time.
+/// Whether a line of a page is a sample that the rules mention, apart from histograms. promtool
+/// limits the number of samples in a query.
 fn is_needed(line: &str) -> bool {
-    (line.starts_with("synod_") && !line.contains("_seconds")) || line.starts_with("etcd_server_has_leader")
+    let name = line.split(['{', ' ']).next().unwrap();
+    (name.starts_with("synod_") || name.starts_with("etcd_"))
+        && !name.contains("_seconds")
+        && RULES.contains(name)
 }
 
 async fn scrape(fleet: &Fleet, index: usize) -> Option<String> {
@@ -169,7 +177,7 @@ fn assert_alerts_agree(before: &Observation, after: &Observation) {
     let last_scrape = format!("{}m", SCRAPES - 1);
     let is_empty = |query| json!({ "expr": query, "eval_time": last_scrape, "exp_samples": [] });
     let test = json!({
-        "rule_files": [Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/metrics/alerts.yml")],
+        "rule_files": ["alerts.yml"],
         "evaluation_interval": "1m",
         "tests": [{
             "interval": "1m",
@@ -177,6 +185,8 @@ fn assert_alerts_agree(before: &Observation, after: &Observation) {
             "promql_expr_test": Vec::from_iter(queries.into_iter().map(is_empty)),
         }],
     });
+
+    std::fs::write(folder().join("alerts.yml"), RULES).unwrap();
 
     // JSON is valid YAML.
     let file = folder().join("alerts_test.yml");
