@@ -9,6 +9,7 @@
 //! 5. Once the faults are repaired, everything reports itself healthy.
 
 mod advice;
+mod alerts;
 mod corrupt_journal;
 mod files;
 mod fleet;
