@@ -473,7 +473,7 @@ impl Role for Acceptor {
         Some(if !head.rosters.now.is_member((self.config.id, head.disk().id)) {
             Err("its disk isn't a member")
         } else if self.free_space.is_disk_full() {
-            Err("its disk is full")
+            Err(synod_protocol::RoleProblem::NO_SPACE_FOR_VOTES)
         } else if self.detector.is_silent() {
             Err("it hears no leader")
         } else if head.highest > head.held.plus(CAUGHT_UP_SLOTS) {

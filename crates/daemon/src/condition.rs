@@ -37,12 +37,22 @@ pub struct RoleReport {
     pub slow_syncs: BTreeMap<NodeId, Duration>,
     /// The most serious problem of the role itself or of its disk.
     own_problem: Option<RoleProblem>,
+    /// Whether `own_problem` is a full disk, and hides no other problem. For an acceptor, its vote
+    /// must also have counted at some time since it started.
+    is_only_full: bool,
     /// Whether the role is a proposer or learner that isn't connected to a Phase-1 quorum.
     is_cut_off: bool,
     is_out_of_quota: bool,
 }
 
 impl RoleReport {
+    /// Drops the role's own problem if it is only a full disk.
+    pub(crate) fn exclude_full_disk(&mut self) {
+        if self.is_only_full {
+            self.own_problem = None;
+        }
+    }
+
     /// The role's problems, with the most serious first.
     pub(crate) fn troubles(&self) -> Vec<Trouble> {
         let cut_off = self.is_cut_off.then_some(RoleProblem::CutOff);
@@ -133,12 +143,22 @@ impl Examiner {
         let reached = quorums.acceptors().filter(|id| network.is_connected((*id).into())).count();
 
         self.files.refresh(now, network);
+        let lockout = self.files.lockout(network);
         let own_problem = match RoleProblem::of(&status) {
             Some(RoleProblem::Diverged) => Some(RoleProblem::Diverged),
             _ if is_read_only => Some(RoleProblem::ReadOnlyDisk),
             Some(problem) => Some(problem),
             None if role.is_unsaved() => Some(RoleProblem::UnsavedState),
-            None => self.files.lockout(network).or(vote.map(RoleProblem::NoVote)),
+            None => lockout.or(vote.map(RoleProblem::NoVote)),
+        };
+
+        let is_only_full = match own_problem {
+            Some(RoleProblem::NoCheckpoints) => lockout.is_none(),
+            // A rollout must not get past a restarted member that has never voted.
+            Some(RoleProblem::FullDisk | RoleProblem::NoVote(RoleProblem::NO_SPACE_FOR_VOTES)) => {
+                lockout.is_none() && self.counted_at.is_some()
+            }
+            _ => false,
         };
 
         let is_cut_off = !matches!(status, Status::Acceptor(_)) && reached < quorums.phase1();
@@ -148,6 +168,7 @@ impl Examiner {
             disk_delay: network.disk_delay(),
             slow_syncs: network.reported_syncs().clone(),
             own_problem,
+            is_only_full,
             is_cut_off,
             is_out_of_quota: role.is_out_of_quota(),
         }

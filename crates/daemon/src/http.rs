@@ -22,7 +22,7 @@ use synod_link::ByteStream;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 
-use crate::probes::Probes;
+use crate::probes::{FullDisk, Probes};
 
 /// Answers one request. `hosts` are the names that the `Host` header may contain, in addition to
 /// those in the cluster file. `is_barred` means that the server denies this client access to the
@@ -74,15 +74,13 @@ fn is_foreign<B>(request: &Request<B>, cluster: &Cluster, allowed: &[String]) ->
 }
 
 async fn route(uri: &Uri, is_trusted: bool, probes: &Probes) -> (StatusCode, String) {
-    let is_strict = uri
-        .query()
-        .unwrap_or_default()
-        .split('&')
-        .any(|it| matches!(it, "strict" | "strict=" | "strict=true"));
+    let has = |parameter: &str| uri.query().unwrap_or_default().split('&').any(|it| it == parameter);
+    let is_strict = ["strict", "strict=", "strict=true"].into_iter().any(has);
+    let full_disk = if has("exclude=full_disk") { FullDisk::Excluded } else { FullDisk::Fails };
+
     let page = match uri.path() {
         "/livez" => Ok("ok\n".into()),
-        "/readyz" if is_strict => probes.strict_readiness().await.map(|()| "ok\n".into()),
-        "/readyz" => probes.readiness().await.map(|()| "ok\n".into()),
+        "/readyz" => probes.check(is_strict, full_disk).await.map(|()| "ok\n".into()),
         "/metrics" if is_trusted => probes.metrics().await,
         "/metrics" => {
             let text = "only for this host, or over TLS with a certificate of the cluster\n";

@@ -22,6 +22,14 @@ use crate::readiness::{NO_READ, read_timeout};
 
 type GatewayMetrics = Box<dyn Fn() -> BoxFuture<'static, MetricsPage> + Send + Sync>;
 
+/// Whether a full disk makes a process unready.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FullDisk {
+    Fails,
+    /// The probe routes clients, who need to reach the process to read and delete their keys.
+    Excluded,
+}
+
 /// Answers probes and scrapes, on any thread.
 #[derive(Clone)]
 pub struct Probes {
@@ -112,6 +120,10 @@ impl Probes {
 
     /// The health of all roles.
     pub async fn condition(&self) -> Condition {
+        self.examine(FullDisk::Fails).await
+    }
+
+    async fn examine(&self, full_disk: FullDisk) -> Condition {
         let mut reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
 
         // A role that does several slow syncs in a row looks hung, as an acceptor does when it
@@ -126,6 +138,10 @@ impl Probes {
             if matches!(reports[index], Err(Silence::Busy)) && !delay.is_zero() {
                 reports[index] = self.ask_within(2 * delay, role, Chore::Examine).await;
             }
+        }
+
+        if full_disk == FullDisk::Excluded {
+            reports.iter_mut().flatten().for_each(RoleReport::exclude_full_disk);
         }
 
         let mut condition = Condition::default();
@@ -147,23 +163,21 @@ impl Probes {
     /// Checks readiness, and fails with the reason for each role that isn't ready. A learner must
     /// also serve a linearizable read.
     pub async fn readiness(&self) -> Result<(), String> {
-        // A daemon counts as ready even if it is `Unreliable`, which means that it answers, but the
-        // cluster couldn't count on it if another member failed. An acceptor is `Unreliable`
-        // whenever there is no leader to receive its votes. If that made it unready, a deployment
-        // that starts the proposers only after the acceptors are ready would deadlock.
-        self.check(|kind| kind != TroubleKind::NoSpace && (kind != TroubleKind::Unreliable || self.is_server))
-            .await
+        self.check(false, FullDisk::Fails).await
     }
 
-    /// Like [`Probes::readiness`], but a daemon also fails if it is `Unreliable`. That means that
-    /// the cluster couldn't count on it if another member stopped, as in a rolling restart.
-    pub(crate) async fn strict_readiness(&self) -> Result<(), String> {
-        self.check(|kind| kind != TroubleKind::NoSpace).await
-    }
+    /// Like [`Probes::readiness`]. With `is_strict`, a daemon also fails if it is `Unreliable`. That
+    /// means that the cluster couldn't count on it if another member stopped, as in a rolling
+    /// restart.
+    pub(crate) async fn check(&self, is_strict: bool, full_disk: FullDisk) -> Result<(), String> {
+        // By default, a daemon counts as ready even if it is `Unreliable`. An acceptor is
+        // `Unreliable` whenever there is no leader to receive its votes. If that made it unready, a
+        // deployment that starts the proposers only after the acceptors are ready would deadlock.
+        let counts = |_, kind| {
+            kind != TroubleKind::NoSpace && (kind != TroubleKind::Unreliable || self.is_server || is_strict)
+        };
 
-    async fn check(&self, fails: impl Fn(TroubleKind) -> bool) -> Result<(), String> {
-        let counts = |_, kind| fails(kind);
-        let mut condition = self.condition().await;
+        let mut condition = self.examine(full_disk).await;
         if condition.reasons(counts).is_empty() {
             for learner in self.roles.iter().filter(|role| matches!(role.node(), NodeId::Learner(_))) {
                 let read =

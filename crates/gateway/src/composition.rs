@@ -12,7 +12,7 @@ pub use synod_member::from_file::{Directories, HostRoles, RoleFinder, RolePlan, 
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
 use synod_member::member_list::Entry;
 use synod_protocol::Cluster;
-use synod_protocol::cluster::Settings;
+use synod_protocol::cluster::{Protection, Settings};
 
 use crate::authentication::TokenConfig;
 use crate::membership::entry_of;
@@ -30,7 +30,8 @@ pub struct ServerPlan {
     pub roles: Vec<RolePlan>,
     /// The storage engine of the server's learner.
     pub engine: Engine,
-    /// The address on which the server's gateway listens, if the server has a gateway.
+    /// The address on which the server's gateway listens, if the server has a gateway. With
+    /// `http://` in front, the gateway's clients connect without TLS, even if the cluster uses it.
     pub gateway: Option<String>,
     /// The gateway's settings.
     pub gateway_settings: crate::settings::Settings,
@@ -69,7 +70,14 @@ fn with_ports(plan: ServerPlan) -> from_file::ServerPlan {
     from_file::ServerPlan { cluster, settings, roles, engine, clients, host_whitelist, is_new_cluster }
 }
 
-/// The single client port of a server, with the TLS settings of the cluster file.
+/// If a gateway's address asks for a port without TLS, returns the address without its scheme.
+#[doc(hidden)]
+pub fn plaintext_address(gateway: &str) -> Option<&str> {
+    gateway.strip_prefix("http://")
+}
+
+/// The single client port of a server. It has the TLS settings of the cluster file, unless its
+/// address begins with `http://`.
 struct OnePort {
     address: String,
     settings: crate::settings::Settings,
@@ -79,13 +87,14 @@ struct OnePort {
 
 impl ClientPorts for OnePort {
     fn open(&self, beside: Beside) -> BoxFuture<'_, Result<Box<dyn Gateway>>> {
-        Box::pin(open(
-            vec![ListenConfig::new(&beside.cluster, &self.address).into()],
-            &self.settings,
-            TokenConfig::default(),
-            self.memory_bytes,
-            beside,
-        ))
+        let mut port = ListenConfig::new(&beside.cluster, &self.address);
+        if let Some(address) = plaintext_address(&self.address) {
+            port.address = address.into();
+            port.cluster.protection = Protection::Insecure;
+            port.cluster.gateway_tls = None;
+        }
+
+        Box::pin(open(vec![port.into()], &self.settings, TokenConfig::default(), self.memory_bytes, beside))
     }
 }
 

@@ -42,6 +42,8 @@ pub(crate) struct Membership {
     cluster: ScopedCluster,
     cluster_id: u64,
     settings: Settings,
+    /// The URL scheme of this gateway's first port. The other gateways presumably use the same.
+    scheme: String,
     /// This gateway's id in the member list.
     member_id: u64,
     /// The host names, addresses and URLs by which clients know this gateway.
@@ -114,6 +116,18 @@ fn member(cluster: &Cluster, client_ur_ls: Vec<String>) -> Member {
     Member { id: stable_id(cluster, &name), name, peer_ur_ls, client_ur_ls, is_learner: false }
 }
 
+/// The entries of the cluster file's `gateways` that stand for members. A Kubernetes Service that
+/// is listed beside its own pods is no member. It is in the file so that certificates name it.
+fn listed_members(gateways: &[String]) -> impl Iterator<Item = &String> {
+    let labels = |entry: &str| Vec::from_iter(host(entry).split('.').map(String::from));
+    let has_listed_pods = move |entry: &str| {
+        let [_, namespace, suffix] = &labels(entry)[..] else { return false };
+        let is_pod = |other: &String| matches!(&labels(other)[..], [_, _, its, end] if its == namespace && end == "svc");
+        suffix == "svc" && gateways.iter().any(is_pod)
+    };
+    gateways.iter().filter(move |entry| is_connectable(entry) && !has_listed_pods(entry))
+}
+
 /// The gateway's first listening port. Its address appears in the member list, unless client URLs
 /// are configured.
 pub(crate) struct FirstPort<'a> {
@@ -184,6 +198,10 @@ impl Membership {
 
         let mut card = member(cluster, urls);
         card.name = settings.name.clone().unwrap_or(card.name);
+        // Gateways that advertise one load balancer's URL can keep separate IDs in this way.
+        if cluster.gateways.contains(&card.name) {
+            card.id = stable_id(cluster, &card.name);
+        }
         if !settings.peer_urls.is_empty() && settings.peer_urls.iter().all(|url| is_connectable(url)) {
             card.peer_ur_ls.clone_from(&settings.peer_urls);
         }
@@ -197,6 +215,7 @@ impl Membership {
             cluster: cluster.clone(),
             cluster_id,
             settings,
+            scheme: port.scheme.into(),
             member_id: card.id,
             names,
             poller: ClusterPoller::new(),
@@ -298,10 +317,10 @@ impl Membership {
 
         let mut all = self.live();
         let mut cards = BTreeMap::from_iter(self.running().map(|it| (it.id, it)));
-        for entry in self.cluster.gateways.iter().filter(|entry| is_connectable(entry)) {
+        for entry in listed_members(&self.cluster.gateways) {
             let Some(current) = self.poller.gateway_address(&self.cluster, entry) else { continue };
             let member_at =
-                |address: &str| member(&self.cluster, vec![format!("{}://{address}", scheme(&self.cluster))]);
+                |address: &str| member(&self.cluster, vec![format!("{}://{address}", self.scheme)]);
 
             // `current` differs from `entry` if the roles on the gateway's host have moved to a new
             // host. `current` is then only a guess at the gateway's address. Don't list it in two
@@ -420,5 +439,19 @@ async fn an_unlisted_gateway_advertises_the_host_that_was_typed() {
     ] {
         let port = FirstPort { scheme: "http", typed, bound: bound.parse().unwrap() };
         assert_eq!(advertised_address(&Cluster::example((1, 1, 1), ""), &port).await, advertised);
+    }
+}
+
+#[test]
+fn a_service_is_a_member_only_if_no_pod_is_listed() {
+    for (gateways, members) in [
+        ("s.n.svc:1", "s.n.svc:1"),
+        ("s.n.svc:1 t.n.svc:1", "s.n.svc:1 t.n.svc:1"),
+        ("s.n.svc:1 s-1.pods.n.svc:1", "s-1.pods.n.svc:1"),
+        ("s.n.svc:1 s-1.pods.other.svc:1", "s.n.svc:1 s-1.pods.other.svc:1"),
+        ("s.n.org:1 s-1.pods.n.org:1 0.0.0.0:1", "s.n.org:1 s-1.pods.n.org:1"),
+    ] {
+        let gateways = Vec::from_iter(gateways.split(' ').map(String::from));
+        assert_eq!(Vec::from_iter(listed_members(&gateways).cloned()).join(" "), members);
     }
 }

@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::net::Ipv6Addr;
 
+use rustix::io::Errno;
 use synod_link::{Listener, host};
 use tokio::net::TcpSocket;
 
@@ -10,10 +11,15 @@ use tokio::net::TcpSocket;
 const BACKLOG: u32 = 1_024;
 
 /// Listens at `address`. The form `HOST:PORT` selects one host address, and `:PORT` selects all
-/// interfaces.
+/// interfaces. On a kernel without IPv6, `[::]:PORT` selects all IPv4 interfaces, as in Go.
 pub async fn bind_tcp(address: &str) -> io::Result<Listener> {
     let Some(port) = address.strip_prefix(':').and_then(|port| port.parse().ok()) else {
-        return Listener::bind(address).await;
+        return match (Listener::bind(address).await, address.strip_prefix("[::]:")) {
+            (Err(error), Some(port)) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+                Listener::bind(&format!("0.0.0.0:{port}")).await
+            }
+            (bound, _) => bound,
+        };
     };
 
     let dual_stack =

@@ -143,6 +143,9 @@ pub enum RoleProblem {
 }
 
 impl RoleProblem {
+    /// The reason in [`RoleProblem::NoVote`] if the acceptor's disk is full.
+    pub const NO_SPACE_FOR_VOTES: &'static str = "its disk is full";
+
     /// The most serious problem that `status` shows. Every release sends a status, so this also
     /// works for daemons that report no troubles.
     pub fn of(status: &Status) -> Option<RoleProblem> {

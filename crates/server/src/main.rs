@@ -12,7 +12,8 @@ use synod_console::cluster::{ClusterFileError, ClusterFlags, check_listen};
 use synod_console::{local_cluster, log};
 use synod_daemon::{Failure, LogFormat};
 use synod_gateway::composition::{
-    self, Directories, Engine, HostRoles, RoleFinder, Selection, ServerPlan, run_program, stop_request,
+    self, Directories, Engine, HostRoles, RoleFinder, Selection, ServerPlan, plaintext_address, run_program,
+    stop_request,
 };
 use synod_gateway::like_etcd;
 use synod_gateway::settings::Settings;
@@ -53,6 +54,10 @@ struct Flags {
     /// set, except before a restore
     #[arg(long, env = "SYNOD_NEW_CLUSTER")]
     new_cluster: bool,
+    /// The storage quota of a cluster that this server forms, or 0 for none. An existing cluster
+    /// keeps its quota
+    #[arg(long, env = "SYNOD_INITIAL_QUOTA_BYTES", value_name = "BYTES", default_value_t = 0)]
+    initial_quota_bytes: u64,
     /// Let the server replace its own acceptor's disk: a corrupt one at once, an empty one after
     /// this time, such as 10m. The default is heal_after in the cluster file, or else off
     #[arg(long, env = "SYNOD_HEAL_AFTER", value_name = "DURATION")]
@@ -152,7 +157,8 @@ impl Flags {
             }
 
             let address = self.selection.listen().unwrap_or(LOCAL_ADDRESS).replace("0.0.0.0:", "127.0.0.1:");
-            let gateways = Vec::from_iter(self.selection.gateway_or(LOCAL_GATEWAY));
+            let gateway = self.selection.gateway_or(LOCAL_GATEWAY);
+            let gateways = Vec::from_iter(gateway.map(|it| plaintext_address(it).unwrap_or(it)));
             let text = format!(
                 "name = \"local\"\ngateways = {gateways:?}\n{}",
                 tables((1, 1, 1), |_| address.clone())
@@ -193,7 +199,8 @@ impl Flags {
             overrides.insert(0, Override { source_name, key: FileSettings::HEAL_KEY.into(), value });
         }
 
-        let (mut cluster, settings) = self.cluster.load_with_settings(&overrides)?;
+        let (mut cluster, mut settings) = self.cluster.load_with_settings(&overrides)?;
+        settings.initial_quota_bytes = self.initial_quota_bytes;
         synod_daemon::fit_to_memory(&mut cluster, &settings);
         synod_daemon::warn_of_settings(&cluster, &settings, &unknown);
         synod_console::request_log::SlowLog::configure(&settings);
@@ -218,7 +225,10 @@ impl Flags {
             check_listen(cluster, &role.listen)?;
             synod_link::certificate_expiry(cluster, role.node)?;
         }
-        if let Some(address) = &gateway {
+        if let Some(address) = gateway.as_deref().and_then(plaintext_address) {
+            check_listen(cluster, address)?;
+            synod_link::certificate_expiry(cluster, ClientId(0).into())?;
+        } else if let Some(address) = &gateway {
             if cluster.gateway_tls.is_none() {
                 check_listen(cluster, address)?;
             }

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use synod_client::{Client, Options};
 use synod_operator::ScopedCluster;
 use synod_operator::bootstrap::{FormError, UnattendedFormation};
 use synod_operator::rpc::RpcError;
@@ -25,6 +26,8 @@ use crate::wait::Wait;
 
 /// How long an acceptor may take to answer a step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a new cluster may take to elect a leader and apply its initial quota.
+const QUOTA_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The progress of a formation, as one server sees it.
 #[derive(Debug)]
@@ -137,6 +140,25 @@ impl<'a> Founder<'a> {
         ))
     }
 
+    /// Applies `--initial-quota-bytes`. Only a server that has just formed the cluster does this,
+    /// so that neither a restart nor a replaced disk changes the quota of an existing cluster.
+    async fn set_initial_quota(&self) {
+        let bytes = self.settings.initial_quota_bytes;
+        if bytes == 0 {
+            return;
+        }
+
+        let client = Client::connect(self.cluster.to_cluster(), Options { deadline: QUOTA_TIMEOUT });
+        match client.limit_total_bytes(bytes).await {
+            Ok(()) => info!(bytes, "set the initial storage quota"),
+            Err(error) => {
+                warn!(bytes, %error, "could not set the initial storage quota; set it with `synod admin limit`");
+            }
+        }
+        // A session that isn't closed expires by itself.
+        let _ = client.close().await;
+    }
+
     /// Takes the next step of the formation. Returns the reason to wait before the following step.
     pub(crate) async fn step(&self) -> Wait {
         if let Some(silent) = self.call_roll(STEP_TIMEOUT).await {
@@ -146,6 +168,7 @@ impl<'a> Founder<'a> {
         match self.formation.step(&self.cluster, self.settings).await {
             Ok(Some(id)) if self.list.is_none() => {
                 info!(%id, "the cluster is formed, and serves an empty store; to restore a backup instead, do that before a client writes");
+                self.set_initial_quota().await;
                 Wait::Formation
             }
             Ok(_) => Wait::Formation,

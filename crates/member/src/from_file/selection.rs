@@ -25,8 +25,8 @@ pub struct Selection {
     /// container: 0.0.0.0:7101). Roles that aren't in the file need it
     #[arg(long, env = "SYNOD_LISTEN", value_name = "ADDRESS")]
     listen: Option<String>,
-    /// Where etcd's clients connect, or `none` [default: this host's entry of `gateways` in the
-    /// cluster file]
+    /// Where etcd's clients connect, or `none`. With http:// in front, they connect without TLS
+    /// [default: this host's entry of `gateways` in the cluster file]
     #[arg(long, env = "SYNOD_GATEWAY", value_name = "ADDRESS")]
     gateway: Option<String>,
 }

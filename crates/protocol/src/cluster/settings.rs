@@ -57,6 +57,11 @@ pub struct Settings {
     #[doc(hidden)]
     #[serde(skip)]
     pub has_join_rate: bool,
+    /// The storage quota in bytes that a server gives to a cluster that it forms, or 0 for none. It
+    /// comes from `--initial-quota-bytes`, and is not a key of the file.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub initial_quota_bytes: u64,
     /// The `site` and `priority` keys from the members' tables.
     #[serde(skip)]
     pub placement: Placement,
@@ -82,6 +87,7 @@ impl Default for Settings {
             audit_log: false,
             history_s: 600,
             has_join_rate: false,
+            initial_quota_bytes: 0,
             placement: Placement::default(),
             clamped_tuning: Vec::new(),
             given_tuning: BTreeSet::new(),

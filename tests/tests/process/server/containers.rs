@@ -49,6 +49,37 @@ fn probes_need_no_certificate_and_fail_without_a_cluster() {
 }
 
 #[test]
+fn only_a_gateway_with_an_http_address_serves_clients_without_tls() {
+    let Some(scene) = &Scene::new("container-plaintext", &["curl"]) else { return };
+    let put = || scene.curl(r#"http://@1/v3/kv/put -d {"key":"YQ=="}"#).0;
+
+    let server = start(scene, "synod-server", "--data-dir data --new-cluster --gateway http://@1");
+    until("a write without TLS", put);
+    assert!(!scene.run("synod", "--endpoints @0 --deadline-ms 500 get a").0, "the peer port has no TLS");
+    server.terminate();
+
+    let _server = start(scene, "synod-server", "--data-dir data --gateway @1");
+    until("readiness", || scene.run("synod", "ready @0").0);
+    assert!(!put());
+}
+
+#[test]
+fn the_initial_quota_applies_only_to_a_new_cluster() {
+    let Some(scene) = &Scene::new("container-quota", &[]) else { return };
+    let flags = "--data-dir data --new-cluster --initial-quota-bytes 5000";
+    let server = start(scene, "synod-server", flags);
+    server.wait_for("set the initial storage quota");
+    let large_put = format!("put key {}", "x".repeat(6_000));
+    assert!(synod(scene, &large_put).1.contains("full"));
+
+    assert!(synod(scene, "admin limit --total-bytes off").0);
+    server.terminate();
+    let server = start(scene, "synod-server", flags);
+    server.wait_for("ready");
+    assert!(synod(scene, &large_put).0);
+}
+
+#[test]
 fn rotation_deletes_only_superseded_backups_and_a_pipe_restores_the_latest() {
     let Some(scene) = &Scene::new("container-backups", &[]) else { return };
     let server = start(scene, "synod-server", "--data-dir data --new-cluster");

@@ -272,6 +272,30 @@ fn only_its_own_unresolved_role_makes_a_server_unhealthy() {
 }
 
 #[test]
+fn a_probe_can_exclude_a_full_disk_but_not_a_member_that_has_never_voted() {
+    for_seeds(async || {
+        let code = async |query: &str| page("s1.test:7101", &format!("/readyz?{query}")).await.0;
+        let mut fleet = Fleet::form(Layout::Servers, 3).await;
+        fleet.set_disk_faults(0, "");
+        fleet.restart(0);
+        sleep(SETTLING).await;
+        until_healthy(&fleet).await;
+
+        fleet.set_disk_faults(0, "full");
+        for _ in 0..16 {
+            fleet.client().put("filler", vec![0; SEGMENT_BYTES / 2]).await.unwrap();
+        }
+        sleep(SETTLING).await;
+        assert_eq!([code("").await, code("strict").await], [503, 503]);
+        assert_eq!(code("strict&exclude=full_disk").await, 200);
+
+        fleet.restart(0);
+        sleep(SETTLING).await;
+        assert_eq!(code("strict&exclude=full_disk").await, 503, "a rollout would go on without its vote");
+    });
+}
+
+#[test]
 fn cut_off_daemons_are_reported_as_such() {
     for_seeds(async || {
         let fleet = Fleet::form(Layout::Daemons, 3).await;
