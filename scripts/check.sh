@@ -7,6 +7,7 @@
 #   scripts/check.sh page           on request: synod-view for browsers, macOS and Windows, and the test of its site
 #   scripts/check.sh msrv           on request: the oldest supported Rust compiles the workspace, with and without Cargo.lock
 #   scripts/check.sh package        on request: the crates can be packaged, and the packaged client works
+#   scripts/check.sh chart          on request: the Helm chart renders, refuses what it should, and keeps its released names
 #   scripts/check.sh advisories     on request: no dependency has a known vulnerability; fetches RustSec's database
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
@@ -143,6 +144,18 @@ lint() {
     scripts/lint.sh "$unlinted"
 }
 
+# A missing Helm comes from conda-forge if that is at hand.
+chart() {
+    local PATH=$PATH:$tools/helm/bin
+    need_commit "$released"
+    command -v helm >/dev/null ||
+        { command -v micromamba >/dev/null && micromamba create -qy -p "$tools/helm" -c conda-forge kubernetes-helm; } ||
+        fail "no helm: install it (https://helm.sh), then run this again"
+    command -v promtool >/dev/null || install prometheus || return
+    python3 -c 'import yaml' 2>/dev/null || install python3-yaml || return
+    python3 -B tests/chart/test_chart.py
+}
+
 counted=(scripts/build.sh release synod-{acceptor,proposer,learner,rounds})
 
 # As `scripts/bench.sh --count`. The program that starts the others needn't be fast, so it is the one that the tests have built.
@@ -224,6 +237,7 @@ run() {
     msrv) step msrv msrv ;;
     package) step package scripts/package.sh ;;
     api) step api api ;;
+    chart) step chart chart ;;
     page) step page page ;;
     count) step count count ;;
     clippy) step clippy cargo clippy --locked --workspace --all-targets -- -D warnings ;;
@@ -237,7 +251,7 @@ run() {
         finish "${building:-}"
         SYNOD_SIMULATION_SEEDS=1000 SYNOD_TORTURE_MINUTES=2 step processes in_copy --part processes
         ;;
-    *) fail "no step called $1; there are fmt, lint, deny, clippy, doc, api, test, count, page, msrv, package, advisories" ;;
+    *) fail "no step called $1; there are fmt, lint, deny, clippy, doc, api, test, count, page, msrv, package, chart, advisories" ;;
     esac
 }
 

@@ -1,22 +1,45 @@
-# Required: Synod's image in your registry, with its tag or digest.
-image: ""
+# Synod's image. A published chart defaults to the image of its release; in a clone, you must set one.
+# Write either a complete reference, or any of the parts. global.imageRegistry replaces the registry of the parts.
+#   image: registry.example.com/synod:TAG
+#   image: {registry: registry.example.com, repository: synod, tag: TAG, digest: "", pullPolicy: ""}
 imagePullPolicy: IfNotPresent
+# global.imagePullSecrets is added to these.
 imagePullSecrets: []
+
+# Objects are named RELEASE-CHART, where CHART is the alias in a parent chart. The first value replaces CHART,
+# and the second the whole name. Neither can change after the installation.
+nameOverride: ""
+fullnameOverride: ""
+# Confirms that an upgrade adds this cluster beside another one of the same release, and doesn't rename that one.
+additionalCluster: false
 
 # 1, 3 or 5. To change it later, see "Change the number of members" in docs/kubernetes.md.
 members: 3
 # The current number of members. Set it only during those steps.
 resizeFrom: 0
 
+# If true, an upgrade restarts no pod. A pod gets the new settings when you delete it.
+manualRollout: false
+
 # A server sizes its caches for its memory limit, and moves its keys to disk before they outgrow it.
 resources:
   requests: {cpu: 250m, memory: 1Gi}
   limits: {memory: 1Gi}
 
-# Each member's volume. Kubernetes allows no later change of these values. An empty className selects the default class.
+# Each member's volume. Kubernetes allows no later change of these values.
+# An empty className selects global.storageClass, or else the default class.
 storage:
   className: ""
   size: 20Gi
+
+# The limit for all keys and values, such as 2Gi, or "off". If it is empty, a new cluster gets a tenth of storage.size,
+# and an existing cluster keeps its quota.
+quota: ""
+
+# The Service for etcd clients, on port 2379.
+service:
+  type: ClusterIP
+  annotations: {}
 
 # How long a member with an empty volume waits before it replaces its disk, or "off".
 healAfter: 30s
@@ -25,16 +48,45 @@ healAfter: 30s
 antiAffinity: preferred
 nodeSelector: {}
 tolerations: []
+# A podAntiAffinity here replaces the rule of antiAffinity. Jobs use only the nodeAffinity.
+affinity: {}
+# A constraint without a labelSelector selects the servers.
+topologySpreadConstraints: []
+priorityClassName: ""
+
+# For the pods of both the servers and the Jobs.
+podLabels: {}
+podAnnotations: {}
+# Fields that replace those of the default, which runs as user and group 65532.
+podSecurityContext: {}
+# Leaves out the user and group IDs, so that OpenShift can assign them.
+openshift: false
 
 # More environment variables for the servers, such as SYNOD_AUDIT_LOG: "true".
 env: {}
+# More for the servers, in Kubernetes' own format. A variable in extraEnv can have a valueFrom.
+extraEnv: []
+extraArgs: []
+extraVolumes: []
+extraVolumeMounts: []
 
 tls:
+  # Serves etcd clients without TLS and without certificates. Connections between members stay encrypted.
+  plaintextClients: false
+  certManager:
+    # Gets the certificates from cert-manager. All Secrets that these values name then have tls.crt, tls.key and ca.crt.
+    enabled: false
+    # An issuer such as {kind: Issuer, name: my-ca}. Without it, cert-manager creates a CA for this cluster.
+    issuerRef: {}
   # A Secret with the .pem files of `synod admin certificates`. Without it, the chart creates a CA and all certificates.
   existingSecret: ""
-  # A Secret with gateway.pem and optionally ca.pem, if etcd clients should use a CA other than the cluster's.
+  # A Secret with gateway.pem and ca.pem, if etcd clients should use a CA other than the cluster's.
+  # Without ca.pem, clients need no certificate.
   gatewaySecret: ""
-  # Users for whom the chart's CA issues a certificate, each in the Secret NAME-user-USER.
+  # Whether your own certificate for etcd clients names the pods, NAME-1.NAME-members.NAMESPACE.svc and so on.
+  # If so, each member advertises its own URL instead of the Service's.
+  namesPods: false
+  # Users who get a certificate, each in the Secret NAME-user-USER, or NAME-user-USER-cert with cert-manager.
   users: []
   # The DNS domain of the Kubernetes cluster, for the names in the gateways' certificate.
   clusterDomain: cluster.local
@@ -45,6 +97,11 @@ serviceMonitor:
   labels: {}
   # A Secret with ca.pem and a user's client.pem. It is required with tls.existingSecret.
   existingSecret: ""
+
+# Synod's alerts, for this cluster. It needs the ServiceMonitor.
+prometheusRule:
+  enabled: false
+  labels: {}
 
 backup:
   enabled: false

@@ -1,36 +1,55 @@
-{{/* The name of the cluster, with which the names of all its objects begin. */}}
-{{- define "synod.name" -}}
-{{- $name := ternary .Release.Name (print .Release.Name "-synod") (contains "synod" .Release.Name) -}}
-{{- if not (regexMatch "^[a-z][-a-z0-9]{0,44}$" $name) -}}
-{{- fail "the release name must begin with a letter, and have at most 39 characters and no dot" -}}
+{{/*
+Parts that several objects share. With `helm upgrade --reuse-values`, the values are those of the
+earlier chart, so every template must work without the values that later charts have added.
+*/}}
+
+{{/* The full reference of the image. */}}
+{{- define "synod.image" -}}
+{{- $image := .Values.image | default dict -}}
+{{- if kindIs "string" $image -}}
+{{- $image -}}
+{{- else -}}
+{{- $published := get (.Chart.Annotations | toJson | fromJson) "synod/image" | splitList "/" -}}
+{{- $repository := $image.repository | default (rest $published | join "/") -}}
+{{- if not $repository -}}
+{{- fail (printf "no image is set, and only a published chart has a default\nhint: add %simage=REGISTRY/synod:TAG" (include "synod.set" .)) -}}
 {{- end -}}
-{{- $name -}}
+{{- /* The user's repository isn't in the published registry. It may begin with a registry of its own. */ -}}
+{{- $registry := $image.registry | default (ternary (first $published) "" (empty $image.repository)) -}}
+{{- $parts := splitList "/" $repository -}}
+{{- if and (not $registry) (rest $parts) (regexMatch "[.:]|^localhost$" (first $parts)) -}}
+{{- $registry = first $parts -}}
+{{- $repository = rest $parts | join "/" -}}
+{{- end -}}
+{{- list ((.Values.global).imageRegistry | default $registry) $repository | compact | join "/" -}}
+{{- with $image.digest }}@{{ . }}{{ else }}:{{ $image.tag | default .Chart.AppVersion }}{{ end -}}
+{{- end -}}
 {{- end }}
 
-{{/* The DNS domain of the pods. */}}
-{{- define "synod.domain" -}}
-{{ include "synod.name" . }}-members.{{ .Release.Namespace }}.svc
+{{/* The bytes in a size such as 20Gi. */}}
+{{- define "synod.bytes" -}}
+{{- $factors := dict "" 1 "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
+{{- if kindIs "string" . -}}
+{{- mulf (regexFind "^[0-9.]+" .) (get $factors (regexFind "[MGT]i?$" .)) | int64 -}}
+{{- else -}}
+{{- int64 . -}}
+{{- end -}}
 {{- end }}
 
-{{- define "synod.labels" -}}
-app.kubernetes.io/name: synod
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
-{{- end }}
-
-{{/* Selects the servers, but not the pods of Jobs. */}}
-{{- define "synod.selector" -}}
-{{ include "synod.labels" . }}
-app.kubernetes.io/component: server
-{{- end }}
-
-{{- define "synod.tlsSecret" -}}
-{{ .Values.tls.existingSecret | default (print (include "synod.name" .) "-tls") | quote }}
+{{/* The bytes of the quota that the values ask for, or nothing if they leave it to the cluster. */}}
+{{- define "synod.quota" -}}
+{{- /* YAML reads an unquoted `off` as false. */ -}}
+{{- if has (toJson .Values.quota) (list "false" "\"off\"" "0") -}}
+0
+{{- else if .Values.quota -}}
+{{- include "synod.bytes" .Values.quota -}}
+{{- end -}}
 {{- end }}
 
 {{/* Identifies the restore that the values ask for. It is empty if they ask for none. */}}
 {{- define "synod.restoredFrom" -}}
 {{- if and .Values.restore.piped .Values.restore.claim -}}
-{{- fail "a restore has only one source; add --set restore.claim= or --set restore.piped=false" -}}
+{{- fail (printf "restore.piped and restore.claim are both set, but a restore has only one source\nhint: add %srestore.claim= or %[1]srestore.piped=false" (include "synod.set" .)) -}}
 {{- else if .Values.restore.piped -}}
 pipe
 {{- else if .Values.restore.claim -}}
@@ -39,39 +58,54 @@ pipe
 {{- end }}
 
 {{- define "synod.withoutRestore" -}}
---set {{ if .Values.restore.piped }}restore.piped=false{{ else }}restore.claim={{ end }}
+{{ include "synod.set" . }}{{ if .Values.restore.piped }}restore.piped=false{{ else }}restore.claim={{ end }}
 {{- end }}
 
-{{/* The specification of a claim, from a `storage` value. */}}
+{{/* The specification of a claim, from a `storage` value. `live` is the existing claim or claim template, if any. */}}
 {{- define "synod.claim" -}}
+{{- $class := (.root.Values.global).storageClass | default (.root.Values.global).defaultStorageClass -}}
+{{- /* A claim's class can't change, so a global class applies only to new claims. */ -}}
+{{- if and $class .live -}}
+{{- $class = dig "spec" "storageClassName" "" .live -}}
+{{- end -}}
 accessModes: [ReadWriteOnce]
-resources: {requests: {storage: {{ .size | quote }}}}
-{{- with .className }}
+resources: {requests: {storage: {{ .storage.size | quote }}}}
+{{- with .storage.className | default $class }}
 storageClassName: {{ . | quote }}
 {{- end }}
 {{- end }}
 
 {{/* The fields that all pods share. */}}
 {{- define "synod.pod" -}}
+{{- $pullSecrets := list -}}
+{{- range concat ((.Values.global).imagePullSecrets | default list) (.Values.imagePullSecrets | default list) -}}
+{{- $pullSecrets = append $pullSecrets (ternary (dict "name" .) . (kindIs "string" .)) -}}
+{{- end -}}
+
+{{- $security := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- if not .Values.openshift -}}
+{{- $security = merge $security (dict "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532) -}}
+{{- end -}}
+{{- range $field, $value := .Values.podSecurityContext -}}
+{{- $security = ternary (omit $security $field) (set $security $field $value) (kindIs "invalid" $value) -}}
+{{- end -}}
+
 automountServiceAccountToken: false
 # The variables for Services would begin like Synod's own.
 enableServiceLinks: false
-imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+imagePullSecrets: {{ uniq $pullSecrets | toJson }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+securityContext: {{ toJson $security }}
 {{- end }}
 
 {{/* The fields that all containers share. */}}
 {{- define "synod.container" -}}
-image: {{ required "set `image` to Synod's image in your registry: --set image=REGISTRY/synod:TAG" .Values.image | quote }}
-imagePullPolicy: {{ .Values.imagePullPolicy }}
+image: {{ include "synod.image" . | quote }}
+imagePullPolicy: {{ and (kindIs "map" .Values.image) .Values.image.pullPolicy | default .Values.imagePullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   allowPrivilegeEscalation: false
@@ -79,12 +113,18 @@ securityContext:
   readOnlyRootFilesystem: true
 {{- end }}
 
-{{/* The pod of a Job that runs `synod` with `args`, and has `claim` at /backups. */}}
+{{/* The pod of a Job that runs `synod` with `args`. If there is a `claim`, it is at /backups. */}}
 {{- define "synod.jobPod" -}}
 metadata:
-  labels: {{- include "synod.labels" .root | nindent 4 }}
+  labels: {{ merge (include "synod.labels" .root | fromYaml) (.root.Values.podLabels | default dict) | toJson }}
+  {{- with .root.Values.podAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   {{- include "synod.pod" .root | nindent 2 }}
+  {{- with (.root.Values.affinity).nodeAffinity }}
+  affinity: {nodeAffinity: {{ toJson . }}}
+  {{- end }}
   restartPolicy: Never
   containers:
     - name: synod
@@ -96,17 +136,23 @@ spec:
         limits: {{ dig "limits" dict (.root.Values.resources | default dict) | toJson }}
       volumeMounts:
         - {name: cluster, mountPath: /etc/synod}
-        - {name: backups, mountPath: /backups, readOnly: {{ .readOnly }}}
         - {name: tmp, mountPath: /tmp}
+        {{- if .claim }}
+        - {name: backups, mountPath: /backups, readOnly: {{ .readOnly }}}
+        {{- end }}
   volumes:
     - name: cluster
       projected:
         defaultMode: 288 # 0440
         sources:
-          - configMap: {name: {{ include "synod.name" .root }}}
+          - configMap: {name: {{ include "synod.name" .root | quote }}}
           - secret:
-              name: {{ include "synod.tlsSecret" .root }}
+              name: {{ include "synod.tlsSecret" .root | quote }}
+              {{- if not (include "synod.hasCertManager" .root) }}
               items: [{key: ca.pem, path: ca.pem}, {key: client.pem, path: client.pem}]
-    - {name: backups, persistentVolumeClaim: {claimName: {{ .claim | quote }}}}
+              {{- end }}
     - {name: tmp, emptyDir: {}}
+    {{- with .claim }}
+    - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
+    {{- end }}
 {{- end }}

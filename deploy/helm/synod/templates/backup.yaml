@@ -6,8 +6,7 @@
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ $name }}-backup
-  labels: {{- include "synod.labels" . | nindent 4 }}
+  {{- include "synod.metadata" (list . "-backup") | nindent 2 }}
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
   concurrencyPolicy: Forbid
@@ -17,23 +16,22 @@ spec:
       activeDeadlineSeconds: 21600
       template: {{- include "synod.jobPod" $pod | nindent 8 }}
 {{- if not .Values.backup.existingClaim }}
+{{- $live := lookup "v1" "PersistentVolumeClaim" .Release.Namespace $claim }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: {{ $claim }}
-  labels: {{- include "synod.labels" . | nindent 4 }}
+  {{- include "synod.metadata" (list . "-backups") | nindent 2 }}
   annotations: {helm.sh/resource-policy: keep}
-spec: {{- include "synod.claim" .Values.backup.storage | nindent 2 }}
-{{- if ne (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $claim | dig "status" "phase" "") "Bound" }}
+spec: {{- include "synod.claim" (dict "root" . "storage" .Values.backup.storage "live" $live) | nindent 2 }}
+{{- if ne (dig "status" "phase" "" $live) "Bound" }}
 ---
 # Most storage classes bind a claim only when a pod uses it, and `helm --wait` waits for that.
 {{- $first := include "synod.jobPod" $pod }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-first-{{ sha256sum $first | trunc 6 }}
-  labels: {{- include "synod.labels" . | nindent 4 }}
+  {{- include "synod.metadata" (list . (print "-first-" (sha256sum $first | trunc 6))) | nindent 2 }}
 spec:
   template: {{- $first | nindent 4 }}
 {{- end }}

@@ -8,6 +8,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ .name }}
+  namespace: {{ .root.Release.Namespace | quote }}
   labels: {{- include "synod.labels" .root | nindent 4 }}
   annotations: {helm.sh/resource-policy: keep}
 immutable: true
@@ -20,11 +21,7 @@ data: {{- (lookup "v1" "Secret" .root.Release.Namespace .name).data | default .d
 {{- print $pair.Cert $pair.Key | b64enc }}
 {{- end }}
 
-{{- if .Values.tls.existingSecret }}
-{{- if .Values.tls.users }}
-{{- fail "tls.users needs the chart's own CA; with tls.existingSecret, add --set-json 'tls.users=[]', and use `synod admin certificates --user`" }}
-{{- end }}
-{{- else }}
+{{- if not (or .Values.tls.existingSecret (include "synod.hasCertManager" .)) }}
 {{- $name := include "synod.name" . }}
 {{- $suffix := printf ".%s.synod.internal" $name }}
 {{- $metrics := print "metrics" $suffix }}
@@ -34,7 +31,7 @@ data: {{- (lookup "v1" "Secret" .root.Release.Namespace .name).data | default .d
 {{- $ca = buildCustomCert (get . "ca.pem") (get . "ca.key") }}
 {{- else }}
 {{- if lookup "v1" "Secret" .Release.Namespace (print $name "-tls") }}
-{{- fail (printf "the Secret %s-ca is missing; restore it, or add --set tls.existingSecret=%s-tls" $name $name) }}
+{{- fail (printf "the Secret %s-ca is missing, and a new CA wouldn't match the certificates in %[1]s-tls\nhint: restore that Secret, or add %stls.existingSecret=%[1]s-tls" $name (include "synod.set" .)) }}
 {{- end }}
 {{- end }}
 {{- $trusted := b64enc $ca.Cert }}
@@ -47,15 +44,11 @@ data: {{- (lookup "v1" "Secret" .root.Release.Namespace .name).data | default .d
 {{- end }}
 {{- $_ := set $files "client.pem" (include "synod.issue" (dict "ca" $ca "names" (list (print "client" $suffix)))) }}
 
-{{- $hosts := list (print "gateway" $suffix) $metrics "localhost" }}
-{{- $namespace := print "." .Release.Namespace }}
-{{- range list "" $namespace (print $namespace ".svc") (print $namespace ".svc." .Values.tls.clusterDomain) }}
-{{- $hosts = concat $hosts (list (print $name .) (print "*." $name "-members" .)) }}
-{{- end }}
+{{- $hosts := concat (list (print "gateway" $suffix) $metrics "localhost") (include "synod.hosts" . | splitList " ") }}
 {{- $_ := set $files "gateway.pem" (include "synod.issue" (dict "ca" $ca "names" $hosts "addresses" (list "127.0.0.1"))) }}
 {{- include "synod.secret" (dict "root" . "name" (print $name "-tls") "data" $files) }}
 
-{{- range concat (.Values.tls.users | default list) (ternary (list "prometheus") list .Values.serviceMonitor.enabled) | uniq }}
+{{- range include "synod.users" . | splitList " " | compact }}
 {{- $own := include "synod.issue" (dict "ca" $ca "names" (list (print . ".client" $suffix))) }}
 {{- include "synod.secret" (dict "root" $ "name" (print $name "-user-" .) "data" (dict "ca.pem" $trusted "client.pem" $own)) }}
 {{- end }}

@@ -12,23 +12,36 @@
 {{- end }}
 {{- /* Helm would remember such a value, and let a later change of `members` through. */}}
 {{- if eq $members (int .Values.resizeFrom) }}
-{{- fail "resizeFrom must differ from members; unless you are resizing the cluster, add --set resizeFrom=0" }}
+{{- fail (printf "resizeFrom must differ from members\nhint: unless you are resizing the cluster, add %sresizeFrom=0" (include "synod.set" .)) }}
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $name }}
-  labels: {{- include "synod.labels" . | nindent 4 }}
+  {{- include "synod.metadata" (list . "") | nindent 2 }}
   annotations: {helm.sh/resource-policy: keep}
 data:
   members: {{ $members | quote }}
+  {{- if include "synod.hasCertManager" . }}
+  external.toml: |
+    identity = ["/etc/synod/tls.crt", "/etc/synod/tls.key"]
+    authority = "/etc/synod/ca.crt"
+  gateway.toml: |
+    identity = ["/etc/synod-gateway/gateway.pem", "/etc/synod-gateway/tls.key"]
+    authority = "/etc/synod-gateway/ca.crt"
+  {{- end }}
   cluster.toml: |
     name = "{{ $name }}"
     tls = "."
-    {{- if .Values.tls.gatewaySecret }}
+    {{- if include "synod.hasGatewayTls" . }}
     gateway_tls = "/etc/synod-gateway"
     {{- end }}
-    gateways = ["{{ $name }}.{{ .Release.Namespace }}.svc:2379"]
+    # The pods are the members. The Service is listed so that `synod admin certificates` names it.
+    gateways = [
+      "{{ include "synod.serviceAddress" . }}",
+      {{- range $ids }}
+      "{{ $name }}-{{ . }}.{{ $domain }}:2379",
+      {{- end }}
+    ]
     {{- range list "acceptors" "proposers" "learners" }}
     {{ . }} = [
       {{- range $ids }}

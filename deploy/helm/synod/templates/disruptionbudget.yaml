@@ -1,8 +1,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "synod.name" . }}
-  labels: {{- include "synod.labels" . | nindent 4 }}
+  {{- include "synod.metadata" (list . "") | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:

@@ -8,7 +8,7 @@
 
 {{- /* Until a restored release serves, an upgrade can correct the values and try again. */}}
 {{- if and $running (or (not $restored) (and $serves (ne $restored $source))) }}
-{{- fail (print "a backup can't be restored into a running cluster; restore it with `helm install` and a new release name. To upgrade without a restore, add " $without) }}
+{{- fail (print "a backup can't be restored into a running cluster. A restore needs `helm install` with a new release name.\nhint: to upgrade without a restore, add " $without) }}
 {{- end }}
 
 {{- /* On the volumes of an uninstalled release, the pods would become ready with the old data. */}}
@@ -27,7 +27,7 @@
 {{- fail (join "\n" (list
   "a restore needs empty volumes, but those of an earlier release with this name still exist. Nothing was changed."
   (print "If that release had a working cluster, choose another name, or start it again without a restore: add " $without)
-  (printf "If it was a failed restore, or you don't need its data, first run: kubectl delete -n %s %s" .Release.Namespace $objects))) }}
+  (printf "hint: if it was a failed restore, or you don't need its data, first run: kubectl delete -n %s %s" .Release.Namespace $objects))) }}
 {{- end }}
 {{- end }}
 
@@ -39,8 +39,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # A Job can't be changed, so each attempt needs a new name.
-  name: {{ $name }}-restore-{{ print $pod .Release.Revision | sha256sum | trunc 6 }}
-  labels: {{- include "synod.labels" . | nindent 4 }}
+  {{- include "synod.metadata" (list . (print "-restore-" (print $pod .Release.Revision | sha256sum | trunc 6))) | nindent 2 }}
 spec:
   backoffLimit: 10
   template: {{- $pod | nindent 4 }}

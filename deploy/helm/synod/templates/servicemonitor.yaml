@@ -1,23 +1,29 @@
 {{- if .Values.serviceMonitor.enabled }}
 {{- $name := include "synod.name" . }}
-{{- if and .Values.tls.existingSecret (not .Values.serviceMonitor.existingSecret) }}
-{{- fail "with tls.existingSecret, set serviceMonitor.existingSecret to a Secret with ca.pem and a user's client.pem" }}
-{{- end }}
-{{- $secret := .Values.serviceMonitor.existingSecret | default (print $name "-user-prometheus") | quote }}
+{{- $hasCertManager := include "synod.hasCertManager" . }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
-metadata:
-  name: {{ $name }}
-  labels: {{ merge (include "synod.labels" . | fromYaml) (.Values.serviceMonitor.labels | default dict) | toJson }}
+metadata: {{- include "synod.metadata" (list . "" .Values.serviceMonitor.labels) | nindent 2 }}
 spec:
   selector:
     matchLabels: {{- include "synod.selector" . | nindent 6 }}
   endpoints:
-    - port: synod
+    # The operator would name the job after the Service, whose name may also exist in other namespaces.
+    - relabelings: [{action: replace, targetLabel: job, replacement: {{ include "synod.prometheusJob" . | quote }}}]
+      {{- /* With cert-manager's certificates, the members' port admits only members. */}}
+      port: {{ if $hasCertManager }}etcd{{ else }}synod{{ end }}
+      {{- if not (and $hasCertManager .Values.tls.plaintextClients) }}
+      {{- $files := ternary (list "ca.pem" "client.pem" "client.pem") (list "ca.crt" "tls.crt" "tls.key") (empty $hasCertManager) }}
+      {{- $secret := .Values.serviceMonitor.existingSecret }}
+      {{- if and (not $secret) (or .Values.tls.existingSecret (and $hasCertManager .Values.tls.gatewaySecret)) }}
+      {{- fail (printf "the ServiceMonitor has no client certificate, because the chart has no CA to sign one\nhint: add %sserviceMonitor.existingSecret=NAME, for a Secret with %s" (include "synod.set" .) (uniq $files | join ", ")) }}
+      {{- end }}
+      {{- $secret = $secret | default (print $name "-user-prometheus" (ternary "" "-cert" (empty $hasCertManager))) | quote }}
       scheme: https
       tlsConfig:
-        serverName: metrics.{{ $name }}.synod.internal
-        ca: {secret: {name: {{ $secret }}, key: ca.pem}}
-        cert: {secret: {name: {{ $secret }}, key: client.pem}}
-        keySecret: {name: {{ $secret }}, key: client.pem}
+        serverName: {{ if $hasCertManager }}{{ $name }}.{{ .Release.Namespace }}.svc{{ else }}metrics.{{ $name }}.synod.internal{{ end }}
+        ca: {secret: {name: {{ $secret }}, key: {{ index $files 0 }}}}
+        cert: {secret: {name: {{ $secret }}, key: {{ index $files 1 }}}}
+        keySecret: {name: {{ $secret }}, key: {{ index $files 2 }}}
+      {{- end }}
 {{- end }}

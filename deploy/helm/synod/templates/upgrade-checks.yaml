@@ -1,0 +1,67 @@
+{{- /* Refuses upgrades that would lose the data or the quorum. These checks need `lookup`, so `helm template` skips them. */}}
+{{- if .Release.IsUpgrade }}
+{{- $name := include "synod.name" . }}
+{{- $namespace := .Release.Namespace }}
+{{- $set := include "synod.set" . }}
+{{- $live := lookup "apps/v1" "StatefulSet" $namespace $name }}
+
+{{- /* The claims are named after the StatefulSet, so under another name the cluster would start empty. */}}
+{{- if not (or $live .Values.additionalCluster) }}
+{{- range (lookup "apps/v1" "StatefulSet" $namespace "").items }}
+{{- $isOwn := dig "metadata" "annotations" "meta.helm.sh/release-name" "" . | eq $.Release.Name }}
+{{- if and $isOwn (has "synod-server" ((first .spec.template.spec.containers).command | default list)) }}
+{{- fail (join "\n" (list
+  (printf "this upgrade would rename the cluster %s to %s, which would start with empty volumes. Nothing was changed." .metadata.name $name)
+  (printf "If %s is meant to be a second cluster in this release, add %sadditionalCluster=true." $name $set)
+  (printf "hint: to keep the cluster, add %snameOverride=%s %[1]sfullnameOverride=%[3]s" $set (get .spec.selector.matchLabels "app.kubernetes.io/name") .metadata.name))) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- if $live }}
+{{- $app := get $live.spec.selector.matchLabels "app.kubernetes.io/name" }}
+{{- if ne $app (include "synod.appName" .) }}
+{{- fail (printf "this upgrade would change the selector of the StatefulSet %s, which is immutable. Nothing was changed.\nhint: add %snameOverride=%s %[2]sfullnameOverride=%[1]s" $name $set $app) }}
+{{- end }}
+{{- end }}
+
+{{- $members := min .Values.members (dig "spec" "replicas" 0 $live) | int }}
+{{- if and (gt $members 1) (not .Values.manualRollout) }}
+{{- $hadCertManager := lookup "v1" "ConfigMap" $namespace $name | dig "data" "external.toml" "" }}
+{{- if and (dig "status" "readyReplicas" 0 $live) (ne (empty $hadCertManager) (empty (include "synod.hasCertManager" .))) }}
+{{- fail (printf "tls.certManager.enabled can't change in a rolling update, because old and new pods wouldn't trust each other. Nothing was changed.\nhint: if a short outage is acceptable, add %smanualRollout=true, and then delete all pods at once" $set) }}
+{{- end }}
+
+{{- /*
+Kubernetes restarts pods from the highest number down. It waits for the higher ones, but ignores
+unready pods with lower numbers. So count the unready pods below each ready pod that will restart.
+*/}}
+{{- $hash := include "synod.podHash" . }}
+{{- $tolerated := div $members 2 }}
+{{- $unready := list }}
+{{- $victim := "" }}
+{{- range untilStep 1 (add1 $members | int) 1 }}
+{{- $podName := printf "%s-%d" $name . }}
+{{- $pod := lookup "v1" "Pod" $namespace $podName }}
+{{- $isReady := false }}
+{{- range dig "status" "conditions" list $pod }}
+{{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+{{- end }}
+{{- if or (not $isReady) (dig "metadata" "deletionTimestamp" "" $pod) }}
+{{- $unready = append $unready $podName }}
+{{- else if and (ge (len $unready) $tolerated) (ne $hash (dig "metadata" "annotations" "synod/pod-hash" "" $pod)) }}
+{{- $victim = $podName }}
+{{- end }}
+{{- end }}
+
+{{- /* Without a quorum there is none to lose, and the upgrade may be the repair. */}}
+{{- $hasQuorum := le (len $unready) $tolerated }}
+{{- $startsRollout := or (ne $hash (dig "spec" "template" "metadata" "annotations" "synod/pod-hash" "" $live)) (eq $live.spec.updateStrategy.type "OnDelete") }}
+{{- if and $victim $hasQuorum $startsRollout }}
+{{- fail (join "\n" (list
+  (printf "this upgrade would restart %s while %s %s not ready, so the cluster would lose its quorum. Nothing was changed." $victim (join " and " $unready) (ternary "is" "are" (eq 1 (len $unready))))
+  (printf "If this upgrade is the repair, add %smanualRollout=true, and delete the unready pods. When they are ready, upgrade with %[1]smanualRollout=false." $set)
+  "hint: repeat this command when all pods are ready")) }}
+{{- end }}
+{{- end }}
+{{- end }}

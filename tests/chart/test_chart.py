@@ -1,0 +1,282 @@
+"""Tests the Helm chart without Kubernetes. Run it with `scripts/check.sh chart`."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+from typing import Any
+
+import yaml
+from harness import Object, Refused, as_running, render, render_upgrade
+
+ROOT = Path(__file__).resolve().parents[2]
+CHART = ROOT / "deploy/helm/synod"
+RELEASED = "78df88c6"
+# With an existing Secret, Helm generates no keys.
+BASE: Object = {"image": "synod:1", "tls": {"existingSecret": "keys"}}
+MONITORED: Object = {"image": "synod:1", "serviceMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}
+
+
+def one(objects: list[Object], kind: str) -> Object:
+    return next(it for it in objects if it["kind"] == kind)
+
+
+def pod(objects: list[Object]) -> Any:
+    return one(objects, "StatefulSet")["spec"]["template"]["spec"]
+
+
+def server(objects: list[Object]) -> Any:
+    return pod(objects)["containers"][0]
+
+
+def identity(objects: list[Object]) -> Object:
+    """The names of the lasting objects, with the fields that an upgrade must not change."""
+    fixed = ["selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates", "ordinals", "clusterIP"]
+    found: Object = {
+        f"{it['kind']}/{it['metadata']['name']}": [it.get("spec", {}).get(field) for field in fixed]
+        for it in objects if it["kind"] != "Job"
+    }
+    found["members"] = re.findall(r"^name = .*|address = .*", one(objects, "ConfigMap")["data"]["cluster.toml"])
+    return found
+
+
+class ChartTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.folder = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, self.folder)
+        # Helm must not find the user's own cluster.
+        os.environ["KUBECONFIG"] = str(self.folder / "kubeconfig")
+
+    def released(self) -> Path:
+        chart = self.folder / "released"
+        chart.mkdir(exist_ok=True)
+        archive = subprocess.check_output(["git", "archive", f"{RELEASED}:deploy/helm/synod"], cwd=ROOT)
+        subprocess.run(["tar", "x", "-C", chart], input=archive, check=True)
+        return chart
+
+    def parent(self, chart: Path, *aliases: str) -> Path:
+        parent = Path(tempfile.mkdtemp(dir=self.folder))
+        shutil.copytree(chart, parent / "charts/synod")
+        dependencies = [{"name": "synod", "version": "*", "alias": it, "condition": f"{it}.enabled"} for it in aliases]
+        about = {"apiVersion": "v2", "name": "app", "version": "1.0.0", "dependencies": dependencies}
+        (parent / "Chart.yaml").write_text(json.dumps(about))
+        return parent
+
+    def upgrade(self, live: list[Object], values: Object, chart: Path = CHART, release: str = "synod") -> list[Object]:
+        return render_upgrade(chart, live, self.folder, values, release)
+
+    def test_helm_finds_nothing_to_lint(self) -> None:
+        values = "image=synod,backup.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true,quota=1Gi"
+        subprocess.run(["helm", "lint", "--strict", "--quiet", CHART, "--set", values], check=True)
+
+    def test_names_and_selectors_are_those_of_the_released_chart(self) -> None:
+        values = {"image": "synod:1", "backup": {"enabled": True}, "serviceMonitor": {"enabled": True}, "tls": {"users": ["app"]}}
+        for release in "synod", "prod", "my-synod-2":
+            old, new = (render(chart, "-n", "space", values=values, release=release) for chart in (self.released(), CHART))
+            self.assertEqual(identity(old), identity(new))
+
+    def test_the_released_charts_values_are_enough_as_with_reuse_values(self) -> None:
+        chart = self.folder / "reused"
+        shutil.copytree(CHART, chart)
+        shutil.copy(self.released() / "values.yaml", chart)
+        self.assertEqual(render(chart, values=BASE), render(CHART, values=BASE))
+
+    def test_every_object_names_its_namespace_and_awkward_names_stay_strings(self) -> None:
+        values = {**MONITORED, "fullnameOverride": "no", "backup": {"enabled": True}, "quota": "1Gi"}
+        for namespace, has_cert_manager in ("123", False), ("true", True), ("n" * 63, False):
+            objects = render(CHART, "-n", namespace, values={**values, "tls": {"certManager": {"enabled": has_cert_manager}}})
+            self.assertEqual({it["metadata"]["namespace"] for it in objects}, {namespace})
+            self.assertTrue(all(it["metadata"]["name"].startswith("no") for it in objects))
+
+    def test_a_parent_uses_the_chart_under_an_alias_with_its_own_keys(self) -> None:
+        own = {"enabled": True, "prefix": "/app", "timeout": 30, "service": {"port": 2379}}
+        values = {
+            "global": {"imageRegistry": "mirror.test", "imagePullSecrets": ["pull"], "storageClass": "fast", "other": 1},
+            "etcd": {**own, "image": {"repository": "synod", "tag": "1"}, "tls": {"plaintextClients": True}},
+        }
+        objects = render(self.parent(CHART, "etcd"), values=values, release="shop")
+
+        self.assertEqual(one(objects, "Service")["metadata"]["name"], "shop-etcd")
+        self.assertEqual(server(objects)["image"], "mirror.test/synod:1")
+        self.assertEqual(pod(objects)["imagePullSecrets"], [{"name": "pull"}])
+        self.assertEqual(one(objects, "StatefulSet")["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"], "fast")
+        self.assertIn("--gateway=http://[::]:2379", server(objects)["command"])
+        self.assertIn('tls = "."', one(objects, "ConfigMap")["data"]["cluster.toml"])
+
+    def test_two_aliases_share_no_name_or_selector(self) -> None:
+        objects = render(self.parent(CHART, "etcd", "locks"), values={"etcd": BASE, "locks": BASE})
+        self.assertEqual(len({(it["kind"], it["metadata"]["name"]) for it in objects}), len(objects))
+        self.assertEqual(len({str(it["spec"]["selector"]) for it in objects if it["kind"] == "StatefulSet"}), 2)
+
+    def test_wrong_values_are_refused(self) -> None:
+        cases: list[tuple[Object, str]] = [
+            ({"image": ""}, "no image is set"),
+            ({"replicas": 3}, '"replicas" is unknown'),
+            ({"image": {"repositry": "synod"}}, "repositry"),
+            ({"tls": {"plaintextClient": True}}, "plaintextClient"),
+            ({"members": 2}, "members"),
+            ({"quota": "2 gigs"}, "quota"),
+            ({"service": {"port": 2380}}, "port"),
+            ({"fullnameOverride": "Upper"}, "is invalid"),
+            ({"podLabels": {"app.kubernetes.io/name": "x"}}, "selectors depend on it"),
+            ({"tls": {"plaintextClients": True, "gatewaySecret": "x"}}, "would protect nothing"),
+            ({"tls": {"existingSecret": "x", "users": ["app"]}}, "has no CA"),
+            ({"tls": {"certManager": {"issuerRef": {"name": "x"}}}}, "would have no effect"),
+            ({"serviceMonitor": {"enabled": True}}, "no client certificate"),
+            ({"prometheusRule": {"enabled": True}}, "needs the ServiceMonitor"),
+            ({"restore": {"piped": True, "claim": "x"}}, "only one source"),
+        ]
+        for values, reason in cases:
+            with self.subTest(values), self.assertRaisesRegex(Refused, reason):
+                render(CHART, values={**BASE, **values})
+
+    def test_near_misses_are_refused_under_a_parent_too(self) -> None:
+        for key in "member", "fullNameOverride", "pod_labels":
+            with self.subTest(key), self.assertRaisesRegex(Refused, "is unknown"):
+                render(self.parent(CHART, "etcd"), values={"etcd": {**BASE, key: 1}})
+
+    def test_the_known_keys_are_those_of_the_schema(self) -> None:
+        listed = (CHART / "templates/value-checks.yaml").read_text().partition("$known := list")[2].partition("}}")[0]
+        schema = json.loads((CHART / "values.schema.json").read_text())
+        self.assertEqual(sorted(re.findall(r"\w+", listed)), sorted(schema["properties"]))
+
+    def test_pod_values_reach_the_servers_and_the_jobs(self) -> None:
+        variable = {"name": "X", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}
+        volume, mount = {"name": "more", "emptyDir": {}}, {"name": "more", "mountPath": "/more"}
+        objects = render(CHART, values={
+            **BASE, "quota": "1Gi", "podLabels": {"a": "b"}, "podAnnotations": {"c": "d"}, "priorityClassName": "high",
+            "openshift": True, "podSecurityContext": {"supplementalGroups": [7]}, "affinity": {"nodeAffinity": {"e": "f"}},
+            "topologySpreadConstraints": [{"topologyKey": "zone"}], "service": {"type": "NodePort", "annotations": {"g": "h"}},
+            "extraArgs": ["--log=debug"], "extraEnv": [variable], "extraVolumes": [volume], "extraVolumeMounts": [mount],
+        })
+
+        for template in (one(objects, kind)["spec"]["template"] for kind in ("StatefulSet", "Job")):
+            metadata, spec = template["metadata"], template["spec"]
+            self.assertEqual((metadata["labels"]["a"], metadata["annotations"]["c"], spec["priorityClassName"]), ("b", "d", "high"))
+            self.assertEqual(spec["affinity"]["nodeAffinity"], {"e": "f"})
+            self.assertEqual(set(spec["securityContext"]), {"runAsNonRoot", "fsGroupChangePolicy", "seccompProfile", "supplementalGroups"})
+
+        self.assertIn("podAntiAffinity", pod(objects)["affinity"])
+        self.assertEqual(pod(objects)["topologySpreadConstraints"][0]["labelSelector"], one(objects, "StatefulSet")["spec"]["selector"])
+        self.assertEqual((server(objects)["args"], server(objects)["env"][-1]), (["--log=debug"], variable))
+        self.assertEqual((pod(objects)["volumes"][-1], server(objects)["volumeMounts"][-1]), (volume, mount))
+        service = one(objects, "Service")
+        self.assertEqual((service["spec"]["type"], service["metadata"]["annotations"]), ("NodePort", {"g": "h"}))
+
+    def test_only_an_explicit_quota_applies_to_an_existing_cluster(self) -> None:
+        objects = render(CHART, values=BASE)
+        self.assertIn({"name": "SYNOD_INITIAL_QUOTA_BYTES", "value": str(2 << 30)}, server(objects)["env"])
+        self.assertNotIn("Job", [it["kind"] for it in objects])
+
+        for quota, expected in ("1.5Gi", 3 << 29), ("500M", 500_000_000), (4 << 30, 4 << 30), ("off", 0), (False, 0), (0, 0):
+            objects = render(CHART, values={**BASE, "quota": quota})
+            self.assertEqual(one(objects, "Job")["spec"]["template"]["spec"]["containers"][0]["args"][-1], str(expected))
+            self.assertNotIn("QUOTA", str(server(objects)["env"]))
+
+    def test_pods_advertise_only_a_name_that_the_certificate_has(self) -> None:
+        own, shared = "synod-$(SYNOD_ID).synod-members.default.svc:2379", "synod.default.svc:2379"
+        for tls, url in [
+            ({}, f"https://{own}"),
+            ({"existingSecret": "x"}, f"https://{shared}"),
+            ({"gatewaySecret": "x"}, f"https://{shared}"),
+            ({"existingSecret": "x", "namesPods": True}, f"https://{own}"),
+            ({"existingSecret": "x", "plaintextClients": True}, f"http://{own}"),
+        ]:
+            self.assertIn(f"--advertise-client-urls={url}", server(render(CHART, values={**BASE, "tls": tls}))["command"])
+
+    def test_with_cert_manager_every_rendering_is_the_same_and_requests_its_secrets(self) -> None:
+        values = {**MONITORED, "tls": {"certManager": {"enabled": True}}}
+        objects = render(CHART, values=values)
+        self.assertEqual(objects, render(CHART, values=values))
+
+        requested = {it["spec"]["secretName"] for it in objects if it["kind"] == "Certificate"}
+        used = set(re.findall(r'"secret": \{[^\]]*?(?:\], )?"name": "([^"]+)"', json.dumps(objects)))
+        self.assertEqual(used, requested - {"synod-ca-cert"})
+
+    def test_the_charts_alerts_are_the_shipped_ones(self) -> None:
+        is_same = (CHART / "files/alerts.yml").read_bytes() == (ROOT / "deploy/metrics/alerts.yml").read_bytes()
+        self.assertTrue(is_same, "\nhint: run `cp deploy/metrics/alerts.yml deploy/helm/synod/files/`")
+
+    def test_a_releases_rules_alert_only_for_its_own_job(self) -> None:
+        own, other = (render(CHART, "-n", namespace, values=MONITORED) for namespace in ("production", "staging"))
+        jobs = [one(it, "ServiceMonitor")["spec"]["endpoints"][0]["relabelings"][0]["replacement"] for it in (own, other)]
+        self.assertNotEqual(*jobs)
+
+        question = {
+            "expr": 'count by (job) (ALERTS{alertname="SynodNoLeader"})',
+            "eval_time": "10m",
+            "exp_samples": [{"labels": f'{{job="{jobs[0]}"}}', "value": 1}],
+        }
+        series = [{"series": f'up{{job="{job}", instance="{job}"}}', "values": "0+0x12"} for job in jobs]
+        test = {"rule_files": ["rules.yml"], "tests": [{"interval": "1m", "input_series": series, "promql_expr_test": [question]}]}
+        (self.folder / "rules.yml").write_text(yaml.dump(one(own, "PrometheusRule")["spec"]))
+        (self.folder / "test.yml").write_text(yaml.dump(test))
+        subprocess.run(["promtool", "test", "rules", "test.yml"], cwd=self.folder, check=True, stdout=subprocess.DEVNULL)
+
+    def test_the_packaged_chart_defaults_to_the_published_image(self) -> None:
+        version = yaml.safe_load((CHART / "Chart.yaml").read_text())["version"]
+        package = [str(ROOT / "scripts/package-chart.sh"), "registry.test/owner/repo"]
+        self.assertEqual(subprocess.run([*package, "9.9.9", self.folder], capture_output=True, check=False).returncode, 1)
+        subprocess.run([*package, version, self.folder], check=True, stdout=subprocess.DEVNULL)
+
+        mirror = {"global": {"imageRegistry": "mirror.test"}}
+        cases: list[tuple[Object, str]] = [
+            ({}, f"registry.test/owner/repo:{version}"),
+            ({"image": {"tag": "next"}}, "registry.test/owner/repo:next"),
+            ({"image": {"registry": "own.test", "digest": "sha256:0"}}, "own.test/owner/repo@sha256:0"),
+            ({"image": {"repository": "own.test/synod"}}, f"own.test/synod:{version}"),
+            (mirror, f"mirror.test/owner/repo:{version}"),
+            ({**mirror, "image": {"repository": "own.test/synod"}}, f"mirror.test/synod:{version}"),
+            ({**mirror, "image": "own.test/synod:1"}, "own.test/synod:1"),
+        ]
+        for values, image in cases:
+            objects = render(self.folder / f"synod-{version}.tgz", values={"tls": BASE["tls"], **values})
+            self.assertEqual(server(objects)["image"], image)
+
+    def test_an_upgrade_is_refused_only_if_its_rollout_would_lose_the_quorum(self) -> None:
+        for members, unready, change, is_refused in [
+            (3, (), {"image": "synod:2"}, False),
+            (3, (1,), {"image": "synod:2"}, True),
+            (3, (2,), {"image": "synod:2"}, True),
+            (3, (3,), {"image": "synod:2"}, False),
+            (3, (1, 2, 3), {"image": "synod:2"}, False),
+            (3, (1,), {"image": "synod:2", "manualRollout": True}, False),
+            (3, (1,), {"service": {"type": "NodePort"}}, False),
+            (5, (1,), {"image": "synod:2"}, False),
+            (5, (1, 4), {"image": "synod:2"}, True),
+            (1, (), {"image": "synod:2"}, False),
+        ]:
+            with self.subTest(members=members, unready=unready, change=change):
+                values = {**BASE, "members": members}
+                live = as_running(render(CHART, values=values), "synod", unready)
+                if is_refused:
+                    self.assertRaisesRegex(Refused, "lose its quorum", self.upgrade, live, {**values, **change})
+                else:
+                    self.upgrade(live, {**values, **change})
+
+    def test_an_upgrade_that_would_change_names_or_selectors_is_refused(self) -> None:
+        live = as_running(render(self.released(), values=BASE), "synod")
+        self.upgrade(live, BASE)
+        self.assertRaisesRegex(Refused, "would rename", self.upgrade, live, {**BASE, "fullnameOverride": "other"})
+        self.assertRaisesRegex(Refused, "the selector", self.upgrade, live, {**BASE, "fullnameOverride": "synod", "nameOverride": "x"})
+        switched = {**BASE, "tls": {"certManager": {"enabled": True}}}
+        self.assertRaisesRegex(Refused, "wouldn't trust each other", self.upgrade, live, switched)
+
+    def test_a_released_subchart_keeps_its_names_by_the_refusals_hint(self) -> None:
+        old = render(self.parent(self.released(), "etcd"), values={"etcd": BASE}, release="shop")
+        live, parent = as_running(old, "shop"), self.parent(CHART, "etcd")
+        with self.assertRaisesRegex(Refused, "would rename") as refusal:
+            self.upgrade(live, {"etcd": BASE}, parent, "shop")
+
+        hinted = dict(re.findall(r"--set etcd\.(\w+Override)=(\S+)", str(refusal.exception)))
+        values = {"etcd": {**BASE, **hinted}, "global": {"storageClass": "new"}}
+        self.assertEqual(identity(self.upgrade(live, values, parent, "shop")), identity(old))
+        self.upgrade(live, {"etcd": {**BASE, "additionalCluster": True}}, parent, "shop")
+
+
+if __name__ == "__main__":
+    unittest.main()
