@@ -46,7 +46,7 @@ esac
 END
     guest 'cd builder; chmod +x usr/bin/cargo; ln usr/bin/{cargo,rustc}; ln -s usr/bin bin
         echo text >root/.cargo/registry/src/any/crate-1/LICENSE; mkdir etc; cp /etc/passwd etc
-        tools=$(which bash chmod chown cp dirname find ln mkdir realpath sed sort strip)
+        tools=$(which bash chmod chown cp dirname find ln mkdir realpath sed sh sort strip)
         cp -L --parents $tools $(ldd $tools | grep -o "/lib[^ ]*" | sort -u) /usr/local/bin/* .
         tar c . | docker import - "$(sed -n "s/^ARG BUILDER=//p" ../clone/deploy/Dockerfile)"'
 }
