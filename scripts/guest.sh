@@ -83,7 +83,8 @@ boot() {
 
     # Under emulation, the guest's clock counts instructions, so the shipped timeouts hold however slow the host is.
     local machine=(-accel tcg -icount shift=0 -cpu Westmere)
-    [ ! -w /dev/kvm ] || machine=(-accel kvm -cpu host -smp 2)
+    # Without the processor's support, KVM interprets an ordinary kernel, which is far slower than emulation by QEMU.
+    if [ -w /dev/kvm ] && grep -qwE 'vmx|svm' /proc/cpuinfo; then machine=(-accel kvm -cpu host -smp 2); fi
     qemu-system-x86_64 "${machine[@]}" -m 4G -display none -serial file:console.log -kernel ../kernel -initrd ../initrd \
         -append 'root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off apparmor=0 tsc=reliable norandmaps init_on_alloc=0' \
         -drive file=../disk,format=raw,if=virtio,snapshot=on -device virtio-rng-pci \
