@@ -15,10 +15,11 @@ spec:
   ordinals: {start: 1}
   podManagementPolicy: Parallel
   {{- if .Values.manualRollout }}
-  # Kubernetes has filled in `rollingUpdate`, and refuses it beside this type.
+  # Kubernetes refuses `rollingUpdate` beside this type, and may have filled it in.
   updateStrategy: {type: OnDelete, rollingUpdate: null}
   {{- else }}
-  updateStrategy: {type: RollingUpdate}
+  # Server-side apply can later remove only the fields that it has set, so the default partition is spelled out.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   {{- end }}
   # DNS may cache a replaced pod's old address for this long. Until then, not every peer can reach the new pod.
   minReadySeconds: 30

@@ -25,11 +25,16 @@
 {{- end }}
 {{- end }}
 
+{{- /* Server-side apply can't remove the `rollingUpdate` that Kubernetes has filled in for the chart of 0.1.5. */}}
+{{- $liveHash := dig "spec" "template" "metadata" "annotations" "synod/pod-hash" "" $live }}
+{{- $needsClientSide := and (not $liveHash) (not (hasPrefix "v3." .Capabilities.HelmVersion.Version)) }}
+{{- $manually := print $set "manualRollout=true" (ternary " --server-side=false" "" $needsClientSide) }}
+
 {{- $members := min .Values.members (dig "spec" "replicas" 0 $live) | int }}
 {{- if and (gt $members 1) (not .Values.manualRollout) }}
 {{- $hadCertManager := lookup "v1" "ConfigMap" $namespace $name | dig "data" "external.toml" "" }}
 {{- if and (dig "status" "readyReplicas" 0 $live) (ne (empty $hadCertManager) (empty (include "synod.hasCertManager" .))) }}
-{{- fail (printf "tls.certManager.enabled can't change in a rolling update, because old and new pods wouldn't trust each other. Nothing was changed.\nhint: if a short outage is acceptable, add %smanualRollout=true, and then delete all pods at once" $set) }}
+{{- fail (printf "tls.certManager.enabled can't change in a rolling update, because old and new pods wouldn't trust each other. Nothing was changed.\nhint: if a short outage is acceptable, add %s, and then delete all pods at once" $manually) }}
 {{- end }}
 
 {{- /*
@@ -56,11 +61,11 @@ unready pods with lower numbers. So count the unready pods below each ready pod 
 
 {{- /* Without a quorum there is none to lose, and the upgrade may be the repair. */}}
 {{- $hasQuorum := le (len $unready) $tolerated }}
-{{- $startsRollout := or (ne $hash (dig "spec" "template" "metadata" "annotations" "synod/pod-hash" "" $live)) (eq $live.spec.updateStrategy.type "OnDelete") }}
+{{- $startsRollout := or (ne $hash $liveHash) (eq $live.spec.updateStrategy.type "OnDelete") }}
 {{- if and $victim $hasQuorum $startsRollout }}
 {{- fail (join "\n" (list
   (printf "this upgrade would restart %s while %s %s not ready, so the cluster would lose its quorum. Nothing was changed." $victim (join " and " $unready) (ternary "is" "are" (eq 1 (len $unready))))
-  (printf "If this upgrade is the repair, add %smanualRollout=true, and delete the unready pods. When they are ready, upgrade with %[1]smanualRollout=false." $set)
+  (printf "If this upgrade is the repair, add %s, and delete the unready pods. When they are ready, upgrade with %smanualRollout=false." $manually $set)
   "hint: repeat this command when all pods are ready")) }}
 {{- end }}
 {{- end }}

@@ -74,8 +74,8 @@ fn the_initial_quota_applies_only_to_a_new_cluster() {
 
     assert!(synod(scene, "admin limit --total-bytes off").0);
     server.terminate();
-    let server = start(scene, "synod-server", flags);
-    server.wait_for("ready");
+    let _server = start(scene, "synod-server", flags);
+    until("readiness", || scene.run("synod", "ready @0").0);
     assert!(synod(scene, &large_put).0);
 }
 
