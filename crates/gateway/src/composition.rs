@@ -11,11 +11,11 @@ pub use synod_member::composition::{Engine, Stop, check_port, is_own_address, ru
 use synod_member::from_file;
 pub use synod_member::from_file::{Directories, HostRoles, RoleFinder, RolePlan, Selection};
 #[doc(hidden)]
-pub use synod_member::from_file::{ServerFlags, check_roles};
+pub use synod_member::from_file::{ServerFlags, check_roles, plaintext_address};
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
 use synod_member::member_list::Entry;
 use synod_protocol::Cluster;
-use synod_protocol::cluster::Settings;
+use synod_protocol::cluster::{Protection, Settings};
 
 use crate::authentication::TokenConfig;
 use crate::membership::entry_of;
@@ -33,7 +33,8 @@ pub struct ServerPlan {
     pub roles: Vec<RolePlan>,
     /// The storage engine of the server's learner.
     pub engine: Engine,
-    /// The address on which the server's gateway listens, if the server has a gateway.
+    /// The address on which the server's gateway listens, if the server has a gateway. With
+    /// `http://` in front, the gateway's clients connect without TLS, even if the cluster uses it.
     pub gateway: Option<String>,
     /// The gateway's settings.
     pub gateway_settings: crate::settings::Settings,
@@ -99,7 +100,8 @@ fn with_ports(plan: ServerPlan) -> from_file::ServerPlan {
     from_file::ServerPlan { cluster, settings, roles, engine, clients, host_whitelist, is_new_cluster }
 }
 
-/// The single client port of a server, with the TLS settings of the cluster file.
+/// The single client port of a server. It has the TLS settings of the cluster file, unless its
+/// address begins with `http://`.
 struct OnePort {
     address: String,
     settings: crate::settings::Settings,
@@ -109,13 +111,14 @@ struct OnePort {
 
 impl ClientPorts for OnePort {
     fn open(&self, beside: Beside) -> BoxFuture<'_, Result<Box<dyn Gateway>>> {
-        Box::pin(open(
-            vec![ListenConfig::new(&beside.cluster, &self.address).into()],
-            &self.settings,
-            TokenConfig::default(),
-            self.memory_bytes,
-            beside,
-        ))
+        let mut port = ListenConfig::new(&beside.cluster, &self.address);
+        if let Some(address) = plaintext_address(&self.address) {
+            port.address = address.into();
+            port.cluster.protection = Protection::Insecure;
+            port.cluster.gateway_tls = None;
+        }
+
+        Box::pin(open(vec![port.into()], &self.settings, TokenConfig::default(), self.memory_bytes, beside))
     }
 }
 

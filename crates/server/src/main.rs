@@ -12,7 +12,7 @@ use synod_console::cluster::{ClusterFileError, ClusterFlags};
 use synod_console::{local_cluster, log};
 use synod_daemon::{Failure, LogFormat};
 use synod_gateway::composition::{
-    self, Directories, Engine, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan, run_program,
+    self, Directories, Engine, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan, plaintext_address, run_program,
     stop_request,
 };
 use synod_gateway::like_etcd;
@@ -54,6 +54,10 @@ struct Flags {
     /// set, except before a restore
     #[arg(long, env = "SYNOD_NEW_CLUSTER")]
     new_cluster: bool,
+    /// The storage quota of a cluster that this server forms, or 0 for none. An existing cluster
+    /// keeps its quota
+    #[arg(long, env = "SYNOD_INITIAL_QUOTA_BYTES", value_name = "BYTES", default_value_t = 0)]
+    initial_quota_bytes: u64,
     /// Let the server replace its own acceptor's disk: a corrupt one at once, an empty one after
     /// this time, such as 10m. The default is heal_after in the cluster file, or else off
     #[arg(long, env = "SYNOD_HEAL_AFTER", value_name = "DURATION")]
@@ -161,7 +165,8 @@ impl Flags {
             }
 
             let address = self.selection.listen().unwrap_or(LOCAL_ADDRESS).replace("0.0.0.0:", "127.0.0.1:");
-            let gateways = Vec::from_iter(self.selection.gateway_or(LOCAL_GATEWAY));
+            let gateway = self.selection.gateway_or(LOCAL_GATEWAY);
+            let gateways = Vec::from_iter(gateway.map(|it| plaintext_address(it).unwrap_or(it)));
             let text = format!(
                 "name = \"local\"\ngateways = {gateways:?}\n{}",
                 tables((1, 1, 1), |_| address.clone())
@@ -202,7 +207,8 @@ impl Flags {
             overrides.insert(0, Override { source_name, key: FileSettings::HEAL_KEY.into(), value });
         }
 
-        let (mut cluster, settings) = self.cluster.load_with_settings(&overrides)?;
+        let (mut cluster, mut settings) = self.cluster.load_with_settings(&overrides)?;
+        settings.initial_quota_bytes = self.initial_quota_bytes;
         synod_daemon::fit_to_memory(&mut cluster, &settings);
         synod_daemon::warn_of_settings(&cluster, &settings, &unknown);
         synod_console::request_log::configure(&settings);

@@ -7,11 +7,17 @@ use anyhow::Result;
 use futures::FutureExt;
 use synod_console::cluster::{ClusterFlags, check_listen};
 use synod_daemon::{Checked, NextStart, StartupCheck};
-use synod_protocol::Cluster;
+use synod_protocol::{ClientId, Cluster};
 use synod_protocol::cluster::Override;
 
 use super::role_finder::{Directories, HostRoles, RoleFinder};
 use super::selection::Selection;
+
+/// If a gateway's address asks for a port without TLS, returns the address without its scheme.
+#[must_use]
+pub fn plaintext_address(gateway: &str) -> Option<&str> {
+    gateway.strip_prefix("http://")
+}
 
 /// Checks the listen addresses and the certificates of a host's roles and gateway.
 ///
@@ -23,7 +29,10 @@ pub fn check_roles(cluster: &Cluster, found: &HostRoles) -> Result<()> {
         synod_link::certificate_expiry(cluster, role.node)?;
     }
 
-    if let Some(address) = &found.gateway {
+    if let Some(address) = found.gateway.as_deref().and_then(plaintext_address) {
+        check_listen(cluster, address)?;
+        synod_link::certificate_expiry(cluster, ClientId(0).into())?;
+    } else if let Some(address) = &found.gateway {
         if cluster.gateway_tls.is_none() {
             check_listen(cluster, address)?;
         }
