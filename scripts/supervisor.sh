@@ -3,11 +3,12 @@
 #   scripts/supervisor.sh up        start the cluster of deploy/local.toml (5 acceptors, 3 proposers, 3 learners) on this host
 #   scripts/supervisor.sh chaos     the same, and kill and restart acceptors at random
 #   scripts/supervisor.sh demo      30 s of chaos under a workload, every answer checked, and a verdict (not optimized)
-#   scripts/supervisor.sh torture   every kind of fault, again and again, every call checked, and a report (--minutes N, --seed S)
+#   scripts/supervisor.sh torture   every kind of fault, again and again, every request checked, and a report (--minutes N, --seed S)
 #   scripts/supervisor.sh --help    everything else
-# up, chaos and soak build a release; with --quick they use the demo's build. Beside up or chaos, these build nothing:
+# up, chaos and soak build a release; with --quick they use the demo's build. These commands control a running
+# cluster, and build nothing:
 #   scripts/supervisor.sh ps | kill a1 a2 | start a1 | restart a3 | pause p1 | resume p1 | cut a1,a2,p1 | heal
-#   scripts/supervisor.sh logs -f | exec a1 synod get greeting | down
+#   scripts/supervisor.sh logs -f --tail 20 | exec a1 synod get greeting | wipe l1 | corrupt a1 | down
 # Works from any directory; CARGO_TARGET_DIR is respected.
 set -euo pipefail
 
@@ -41,34 +42,36 @@ up | chaos | soak)
         profile=quick
     else
         profile=release programs+=(synod)
-        # A cluster that stays lets etcd's clients in.
+        # A long-running cluster also serves etcd clients.
         [[ $action == soak ]] || programs+=(synod-gateway)
-        echo "this needs an optimized build, which takes many minutes the first time; with --quick, it uses the demo's build instead" >&2
+        echo "note: the first optimized build takes many minutes; --quick uses the faster, unoptimized build" >&2
     fi
     ;;
 torture)
     if $quick; then
-        echo "the torture needs the dev build, whose disks forget what isn't synced; nothing was started; leave out --quick" >&2
+        echo "torture can't use --quick, because only the dev build can inject disk faults; nothing was started" >&2
+        echo "hint: leave out --quick" >&2
         exit 2
     fi
     profile=dev programs+=(synod)
     [[ " $*" != *" --servers"* ]] || programs+=(synod-server)
     ;;
-ps | status | kill | stop | start | restart | pause | resume | cut | heal | down | logs | exec)
+ps | status | kill | stop | start | restart | pause | resume | cut | heal | down | logs | exec | wipe | corrupt)
     run_without_build "$@"
-    echo "no supervisor is built in $target; nothing was done; start one with: $0 up --quick" >&2
+    echo "no supervisor is built in $target; nothing was done" >&2
+    echo "hint: start a cluster with: $0 up --quick" >&2
     exit 1
     ;;
 # Help, or a mistake.
 *)
-    echo "this script also takes --quick: up, chaos and soak then use the demo's build, and not an optimized one" >&2
+    echo "this script also takes --quick: with it, up, chaos and soak use the unoptimized build, which compiles faster" >&2
     run_without_build "$@"
     profile=quick
     ;;
 esac
 
 bin=$("$root/scripts/build.sh" "$profile" "${programs[@]}")
-[[ $profile != quick ]] || echo "these programs aren't optimized, and several times slower than a release; scripts/bench.sh measures speed" >&2
+[[ $profile != quick ]] || echo "these programs aren't optimized, and are several times slower than a release; scripts/bench.sh measures speed" >&2
 if [[ $action == up || $action == chaos ]] && ! command -v synod >/dev/null; then
     [[ -x $bin/synod ]] || echo "to build the synod command too: scripts/build.sh $profile synod" >&2
     echo "to use the synod command: export PATH=\"$bin:\$PATH\"" >&2

@@ -85,6 +85,7 @@ impl Voting {
         // The held prefix is reported as one number, in place of the votes within it.
         let held = self.durable.head().held;
         let (promise, fills) = self.report_votes(ballot, after.max(held), chunk_bytes);
+        debug!(%ballot, after_slot = %promise.after, votes = promise.votes.len(), "promise: replying to a Prepare");
         effects.send_filled(ballot.proposer, ToProposer::Promise(promise), fills);
         true
     }
@@ -162,6 +163,7 @@ impl Voting {
         let mut slots = earlier.map_or_else(Vec::new, |earlier| earlier.0.slots);
         entries.iter().for_each(|entry| SlotRange::push(&mut slots, entry.slot));
         entries.retain(|entry| !has_voted(entry.slot));
+        entries.iter().for_each(|entry| debug!(%ballot, slot = %entry.slot, "accepted: voting for a value"));
 
         // The record casts the votes, and raises the promise to their ballot. It also extends the
         // held prefix, using the leader's statement that all slots up to `chosen` are chosen.

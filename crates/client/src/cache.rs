@@ -303,7 +303,7 @@ impl Reflector {
     async fn run(self) {
         let Err(mut error) = self.follow().await;
         while error != Failure::Closed.into() {
-            debug!(%error, "a cache lists its keys again");
+            debug!(%error, "reloading the keys of a cache");
             if matches!(error, CallError::Failed(Failure::Refused(_) | Failure::Mismatch { .. })) {
                 self.copy.send_modify(|copy| copy.refusal = Some((error, self.confirm.now())));
             }

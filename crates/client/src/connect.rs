@@ -77,7 +77,9 @@ impl Endpoints {
     /// This needs a tokio runtime, and is cancel-safe.
     pub async fn discover(&self) -> Result<Cluster, ConnectError> {
         if self.addresses.is_empty() {
-            return Err(ConnectError::Invalid("no address was given: name a member as host:port".into()));
+            return Err(ConnectError::Invalid(
+                "no address was given\nhint: give the address of a member as host:port".into(),
+            ));
         }
         for address in &self.addresses {
             port_of(address)
@@ -183,15 +185,17 @@ impl Endpoints {
         let all = Vec::from_iter(all).join("; ");
         if seeds.iter().any(|seed| matches!(seed, Seed::Failed(error) if error.is_lasting())) {
             format!(
-                "the cluster doesn't accept this client ({all}); if it uses TLS, name the certificates (SYNOD_TLS); if it \
-                 runs an earlier release with its own [limits], use its cluster file"
+                "the cluster rejected this client ({all})\n\
+                 hint: if the cluster uses TLS, set SYNOD_TLS to the certificate directory; if it runs \
+                 an earlier release with custom [limits], connect with its cluster file"
             )
         } else if let Some((cluster, index)) = roster {
             let members =
                 Vec::from_iter(cluster.nodes().map(|(node, address)| format!("{node} at {address}")));
             format!(
-                "{} has answered, and names the members {}, but connecting there has failed ({}); a client must reach the \
-                 members at these addresses, or use a cluster file with those at which it does",
+                "{} has answered and lists the members {}, but connecting to them failed ({})\n\
+                 hint: make these addresses reachable from this client, or use a cluster file with \
+                 addresses that it can reach",
                 self.addresses[*index],
                 members.join(", "),
                 seeds[*index]
@@ -201,18 +205,22 @@ impl Endpoints {
             // name. An unformed member reports no name, so use the default wording.
             let remedy = Remedy::Form.worded(Deployment::default());
             format!(
-                "the members that answer know no cluster yet ({all}); {remedy}; otherwise see whether its acceptors are up"
+                "the members that answered haven't joined a cluster yet ({all})\n\
+                 hint: check that the acceptors are running; {remedy}"
             )
         } else if seeds.iter().all(Seed::is_final) {
             all
         } else if seeds.iter().all(|seed| matches!(seed, Seed::Silent)) {
             format!(
-                "connecting ran out of time after {:?} ({all}); allow more time, or check the addresses and the network",
+                "timed out after {:.1?} while connecting to the cluster ({all})\n\
+                 hint: check the addresses and the network, or allow more time",
                 self.timeout
             )
         } else {
             format!(
-                "no member of a cluster has answered ({all}); name acceptors, proposers or learners that are up, not a gateway"
+                "no member of a cluster answered ({all})\n\
+                 hint: check that the cluster is running, and that these are addresses of acceptors, \
+                 proposers or learners, not of a gateway"
             )
         }
     }
@@ -261,7 +269,7 @@ impl fmt::Display for Seed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Seed::Silent => f.write_str("no answer"),
-            Seed::Unformed => f.write_str("knows no members yet"),
+            Seed::Unformed => f.write_str("not part of a cluster yet"),
             Seed::Failed(error) => error.fmt(f),
         }
     }
@@ -357,9 +365,10 @@ async fn cluster_from(variable: impl Fn(&str) -> Option<OsString>) -> Result<Clu
     };
     let protect =
         |configured| match variable("SYNOD_TLS").map_or(configured, |tls| Protection::Tls(tls.into())) {
-            Protection::Tls(_) if is_insecure => {
-                Err(invalid("SYNOD_INSECURE contradicts the use of TLS: leave one of them out"))
-            }
+            Protection::Tls(_) if is_insecure => Err(invalid(
+                "SYNOD_INSECURE can't be combined with TLS\n\
+                     hint: unset SYNOD_INSECURE, or remove the TLS setting",
+            )),
             _ if is_insecure => Ok(Protection::Insecure),
             protection => Ok(protection),
         };
@@ -370,8 +379,8 @@ async fn cluster_from(variable: impl Fn(&str) -> Option<OsString>) -> Result<Clu
         return endpoints.discover().await;
     }
 
-    let unnamed =
-        "which cluster? Set SYNOD_ENDPOINTS to host:port of a member, or SYNOD_CLUSTER to the cluster file";
+    let unnamed = "no cluster is specified\n\
+         hint: set SYNOD_ENDPOINTS to the host:port of a member, or SYNOD_CLUSTER to the cluster file";
     let cluster = Cluster::read(variable("SYNOD_CLUSTER").ok_or_else(|| invalid(unnamed))?)?;
     Ok(Cluster { protection: protect(cluster.protection)?, ..cluster })
 }
@@ -393,8 +402,8 @@ mod tests {
         assert_eq!(read(&[file, tls]).await, Ok(Protection::Tls("keys".into())));
         assert_eq!(read(&[file, insecure]).await, Ok(Protection::Insecure));
         for (variables, advice) in [
-            (&[][..], "which cluster?"),
-            (&[file, tls, insecure], "leave one of them out"),
+            (&[][..], "no cluster is specified"),
+            (&[file, tls, insecure], "unset SYNOD_INSECURE"),
             (&[file, ("SYNOD_INSECURE", "yes")], "true or false"),
             (&[file, ("SYNOD_ENDPOINTS", "http://127.0.0.1:1")], "without http://"),
             (&[("SYNOD_ENDPOINTS", " , ")], "no address"),

@@ -378,13 +378,13 @@ impl Driver {
             .iter()
             .filter(|(_, it)| it.cluster.map_or(it.outbox.is_some(), |id| id != own.id));
         for node in Vec::from_iter(others.map(|(node, _)| *node)) {
-            self.on_down(node, DownReason::Other(format!("it doesn't belong to cluster {own}")), now);
+            self.on_down(node, DownReason::Other(format!("not a member of cluster {own}")), now);
         }
         if self.followed != version {
             self.followed = version;
             let cluster = self.configured.with_rosters(&own.rosters, None);
             if cluster != *self.cluster {
-                debug!(number = cluster.members, "adopts another roster");
+                debug!(number = cluster.members, "switched to a new member list");
                 self.cluster = Arc::new(cluster);
                 self.session.on_members(&self.cluster, now);
             }
@@ -402,7 +402,7 @@ impl Driver {
     }
 
     fn on_down(&mut self, node: NodeId, why: DownReason, now: Duration) {
-        debug!(peer = %node, %why, "connection is down");
+        debug!(peer = %node, %why, "lost the connection to a member, or failed to connect");
         self.connections.remove(&node);
         self.report_refusal();
         self.session.on_down(node, why, now);
@@ -503,7 +503,7 @@ impl Driver {
             let Some(outbox) = connection.outbox.as_mut() else { continue };
             // The largest request fits, however small the queue is.
             if outbox.queued_bytes() as u64 > self.cluster.tuning.peer_queue_bytes + CAP_CLIENT as u64 {
-                broken.push((*node, "it reads more slowly than this client sends".into()));
+                broken.push((*node, "the member reads too slowly, so the send queue is full".into()));
                 continue;
             }
             let flushed = outbox.flush(|| {
@@ -521,5 +521,5 @@ impl Driver {
 
 /// The connection was closed, but its last events were still in the queue.
 fn ignore_closed_connection(node: NodeId) {
-    debug!(peer = %node, "ignores an event of a closed connection");
+    debug!(peer = %node, "ignored an event from a closed connection");
 }

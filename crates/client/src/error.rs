@@ -38,8 +38,8 @@ pub enum Error {
     Call(#[from] CallError),
     /// A transaction reached its deadline before it could commit.
     #[error(
-        "the transaction didn't commit before its deadline, {}: nothing was done; try again, or give it more time with \
-         `Client::with_deadline`",
+        "the transaction timed out {}, and had no effect\n\
+         hint: try again, or allow more time with `Client::with_deadline`",
         time_spent(*.conflicts)
     )]
     #[non_exhaustive]
@@ -48,7 +48,7 @@ pub enum Error {
         conflicts: u32,
     },
     /// A value can't be encoded or decoded.
-    #[error("the value of the key {:?} doesn't fit its type: {cause}; nothing was done", String::from_utf8_lossy(.key))]
+    #[error("cannot encode or decode the value of the key {:?}: {cause}; nothing was written", String::from_utf8_lossy(.key))]
     #[non_exhaustive]
     Codec {
         /// The full key, including the prefix of its namespace.
@@ -57,7 +57,10 @@ pub enum Error {
         cause: BoxError,
     },
     /// The lock or leadership that guards the operation was lost.
-    #[error("the lock or the leadership is lost: nothing was done; stop the work that it protects")]
+    #[error(
+        "the lock or leadership was lost, so the operation had no effect\n\
+         hint: stop the work that depends on it"
+    )]
     Fenced,
     /// A lock, an election or a counter failed with an error that is specific to it. Failed
     /// requests to the cluster become [`Error::Call`] instead.
@@ -72,14 +75,15 @@ pub enum Error {
     Connect(Box<ConnectError>),
     /// A [`Transaction`](crate::Transaction) was used after its closure had ended.
     #[error(
-        "the transaction's closure has ended: nothing was done; await all work on a transaction inside its closure"
+        "the transaction was used after its closure had returned, so the operation had no effect\n\
+         hint: await all operations of a transaction inside its closure"
     )]
     TransactionEnded,
 }
 
 fn time_spent(conflicts: u32) -> String {
     match conflicts {
-        0 => "which was too short for its closure".into(),
+        0 => "before its closure had finished".into(),
         _ => format!("after {conflicts} conflicts"),
     }
 }

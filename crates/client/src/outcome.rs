@@ -30,7 +30,10 @@ pub enum Failure {
         trouble: Option<String>,
     },
     /// The cluster file is another cluster's, or this client has no certificate that works.
-    #[error("this client's setup doesn't match the running cluster: nothing was done; {why}")]
+    #[error(
+        "the request had no effect, because this client's configuration doesn't match the running \
+         cluster: {why}"
+    )]
     Mismatch {
         /// The reason that a learner gave.
         why: String,
@@ -39,18 +42,20 @@ pub enum Failure {
     /// applies backpressure, because too many of its calls are waiting already. Or other
     /// clients kept changing a counter.
     #[error(
-        "nothing was done: the cluster is overloaded, or too many calls wait in this client already, or contend for one \
-         counter. Try again later, or with fewer calls at once. `synod status` shows whether disks are full, or learners suspect divergence"
+        "the request had no effect: the cluster is overloaded or out of disk space, this client has too \
+         many pending requests, or too many clients are updating one counter\n\
+         hint: retry later with fewer concurrent requests; if that fails too, run `synod status`"
     )]
     Busy,
     /// The cluster is at its limit of sessions, or this user is at its quota.
     #[error(
-        "the cluster holds as many sessions as it allows ([limits] sessions), or this user its share: nothing was done; close other clients, or wait \
-         until their sessions expire"
+        "the request had no effect: the cluster or this user has reached the limit of client sessions \
+         (`sessions` under [limits])\n\
+         hint: close other clients, or wait until their sessions expire"
     )]
     TooManySessions,
     /// The state machine refused the call.
-    #[error("refused: {0}; nothing was done")]
+    #[error("the request was refused and had no effect: {0}")]
     Refused(#[from] Refusal),
     /// The requested revision is older than the history of every learner.
     #[error("{}", compacted_message(*.oldest))]
@@ -59,18 +64,21 @@ pub enum Failure {
         oldest: Revision,
     },
     /// The requested revision is in the future.
-    #[error("there is no such revision yet; nothing was done")]
+    #[error("the requested revision is newer than the cluster's current revision")]
     Future,
     /// The client was closed.
-    #[error("this client is closed: nothing was done")]
+    #[error("the request had no effect, because this client is closed")]
     Closed,
 }
 
 fn compacted_message(oldest: Revision) -> String {
     if oldest == Revision::ZERO {
-        return "this is another history: the cluster was restored or formed anew since that revision; list the keys again, and watch from there".into();
+        return "the revision belongs to another history: the cluster was restored or re-created since then\n\
+             hint: list the keys again, and watch from the revision of that list".into();
     }
-    format!("that revision is too old: the oldest that a learner remembers is {oldest}; nothing was done")
+    format!(
+        "that revision is too old: the history was compacted, and the oldest available revision is {oldest}"
+    )
 }
 
 impl Failure {
@@ -85,9 +93,10 @@ impl Failure {
 
 fn untaken_message(trouble: Option<&str>) -> String {
     match trouble {
-        Some(trouble) => format!("nobody took the call before its deadline: nothing was done; {trouble}"),
-        None => "the call ran out of time before this client had seen any fault of the cluster: nothing was done; try \
-                 again with a longer deadline, and check that this program isn't blocked or paused"
+        Some(trouble) => format!("the request timed out and had no effect: {trouble}"),
+        None => "the request timed out and had no effect; the client saw no fault in the cluster before the \
+             deadline\n\
+             hint: try again with a longer deadline, and check that this program isn't blocked or paused"
             .into(),
     }
 }
@@ -101,8 +110,10 @@ pub enum CallError {
     /// The write may have taken effect, or may still do so, at most once. After
     /// [`Client::settle`](crate::Client::settle), a read shows which. Reads never end as unknown.
     #[error(
-        "no answer before the deadline: the call may have happened, or may still happen, even after a read that doesn't show \
-         it; nothing else is affected; call `Client::settle` before you read, or repeat the write only with a condition"
+        "the write timed out, and its outcome is unknown: it may have taken effect, or may still take \
+         effect later\n\
+         hint: call `Client::settle` and then read the key to find out, or retry the write with a \
+         condition"
     )]
     Unknown,
 }

@@ -14,14 +14,13 @@ pub enum RecipeError {
     /// ticket (its key in the queue) was deleted, or the ticket's lease has ended or may have
     /// ended.
     #[error(
-        "the ticket in the wait queue was lost while waiting, because its key or lease was removed or the lease couldn't be \
-         renewed in time: nothing is held; see with `synod status` whether the cluster is well, then try again"
+        "lost the place in the wait queue, because its key or lease was removed or the lease couldn't be \
+         renewed in time; no lock or leadership is held\n\
+         hint: check the cluster with `synod status`, then try again"
     )]
     Lost,
     /// The counter's value isn't an `i64` in decimal, or the sum would overflow.
-    #[error(
-        "the key's value isn't a whole number from -2^63 to 2^63 - 1, or the sum wouldn't be one: nothing was done"
-    )]
+    #[error("the counter wasn't changed: its value isn't a 64-bit signed integer, or the sum would overflow")]
     NotANumber,
 }
 

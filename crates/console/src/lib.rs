@@ -24,6 +24,8 @@ mod notify;
 #[doc(hidden)]
 pub mod request_log;
 mod shutdown;
+#[doc(hidden)]
+pub mod stopped_cluster;
 
 use std::error::Error;
 use std::fmt::Arguments;

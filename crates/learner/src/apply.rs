@@ -16,7 +16,7 @@ mod stall;
 use synod_protocol::role::ProtocolViolation;
 use synod_protocol::{ClusterVersion, NodeId, Slot, Value};
 use synod_store::{StateMachine, Storage};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::admission::Admission;
 use crate::checkpoint::Checkpoints;
@@ -97,6 +97,7 @@ impl<S: Storage> ApplyLoop<'_, S> {
                 return;
             }
             self.apply(slot, &value, effects);
+            debug!(ballot = %self.state.leader, %slot, "applied: executed the chosen value");
         }
 
         if self.replication.log().next() > before {

@@ -10,7 +10,9 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 use rustix::fs::Mode;
 use rustix::process::{setsid, umask};
-use synod_console::{ClusterSource, cluster, duration, eprintln, ignore_hangups, local_cluster, log};
+use synod_console::{
+    ClusterSource, cluster, duration, eprintln, ignore_hangups, local_cluster, log, stopped_cluster,
+};
 use synod_supervisor::fault::{Chaos, ChaosConfig};
 use synod_supervisor::local_cluster::{EXAMPLE, RoleKind, UserCluster};
 use synod_supervisor::resource_usage::{Size, SizeLimits};
@@ -20,7 +22,7 @@ use synod_supervisor::scenario::{self, Scenario};
 use synod_supervisor::torture::{self, Torture};
 use synod_supervisor::{ControlCommand, Up};
 
-/// Starts a cluster's daemons on this host, watches them, and restarts those that die
+/// Run a cluster's daemons on this host, restart those that exit, and inject faults
 #[derive(Debug, Parser)]
 #[command(name = "synod-supervisor", version, after_help = AFTER_HELP)]
 struct Flags {
@@ -28,26 +30,27 @@ struct Flags {
     command: Command,
 }
 
-const AFTER_HELP: &str = "Every process's output is in DIR/logs/, an acceptor's votes are in DIR/a1 ..., and the timeline, as JSON lines, in \
-                     DIR/timeline.jsonl, where DIR is --data-dir.\nVariables such as SYNOD_THRIFTY_MS or SYNOD_LOG are passed on to the \
-                     daemons.\nExit codes: 0 stopped as asked (demo: verdict PASS), 1 failed (demo: verdict FAIL), 2 usage.";
+const AFTER_HELP: &str = "The data directory (--data-dir) contains each process's log in logs/, its data in a1/, l1/ and so \
+     on, and the supervisor's events in timeline.jsonl.\nEnvironment variables such as SYNOD_LOG are \
+     passed on to the daemons.\nExit codes: 0 success (demo: verdict PASS), 1 failure (demo: verdict \
+     FAIL), 2 usage error.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Start the cluster, restart processes that die, and stop everything on Ctrl-C or `down`. The
     /// first start forms the cluster
     ///
-    /// Without a cluster file, it makes a cluster on this host and keeps it in
+    /// Without a cluster file, this creates a cluster on this host and stores it in
     /// ~/.local/share/synod, where `synod` finds it. It prints a line that begins with "ready" when
-    /// the cluster serves.
+    /// the cluster serves requests.
     Up {
         #[command(flatten)]
         flags: ClusterFlags,
-        /// Only the acceptor, the proposer and the learner with this id: the others run elsewhere
+        /// Run only the acceptor, proposer and learner with this ID; the others run elsewhere
         #[arg(long, value_name = "ID", conflicts_with = "relays")]
         only: Option<u16>,
-        /// For tests of your programs: one acceptor, one proposer and one learner, on free ports.
-        /// With a new --data-dir DIR it is empty, and its cluster file is DIR/cluster.toml
+        /// Run one acceptor, one proposer and one learner on free ports, to test your programs.
+        /// With a new --data-dir DIR, the cluster starts empty, and its file is DIR/cluster.toml
         #[arg(long, conflicts_with = "only")]
         dev: bool,
     },
@@ -91,16 +94,16 @@ enum Command {
         /// Round to begin with
         #[arg(long, default_value_t = 0)]
         round: u64,
-        /// Only kinds of faults whose name contains this; the report has the names
+        /// Inject only faults whose name contains this word; the report lists the names
         #[arg(long, value_name = "WORD", default_value = "")]
         only: String,
-        /// Let disks acknowledge syncs without performing them. The torture must then find lost
-        /// data, which shows that it can
+        /// Let disks acknowledge syncs without performing them. The test must then fail, which
+        /// shows that it detects lost data
         #[arg(long)]
         lying_disks: bool,
         /// Directory of an earlier release's executables. That release forms the cluster, and
         /// processes go back and forth between the releases. Later `synod admin upgrade` runs, and
-        /// the earlier release must be refused. --only leaves these faults in
+        /// the earlier release must be refused. --only doesn't exclude these faults
         #[arg(long, value_name = "DIR")]
         earlier_bin_dir: Option<PathBuf>,
         /// Round in which `synod admin upgrade` runs [default: after three quarters of the time]
@@ -132,7 +135,7 @@ struct ScenarioFlags {
     /// Directory of the daemons' executables [default: that of this executable]
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
-    /// Seed of faults and workload; if missing, it is drawn and printed
+    /// Seed of the faults and the workload [default: a random one, which is printed]
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -156,7 +159,7 @@ struct SoakFlags {
     /// Number of puts that must be acknowledged
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     puts: u64,
-    /// Number of keys that they are spread over
+    /// Number of keys over which the puts are spread
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
     /// Bytes per value
@@ -217,10 +220,10 @@ struct ClusterFlags {
     /// Stop when standard input ends, so that the cluster doesn't outlive the parent process
     #[arg(long)]
     lifeline: bool,
-    /// Pass all connections through relays in the supervisor, which `cut` needs. They cost speed
+    /// Pass all connections through relays in the supervisor, which `cut` needs. This is slower
     #[arg(long)]
     relays: bool,
-    /// The cluster file [default: deploy/local.toml if it is there; otherwise one is made]
+    /// The cluster file [default: deploy/local.toml if it exists, otherwise a generated one]
     #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE")]
     cluster: Option<PathBuf>,
     /// Directory for data, logs and timeline [default: <name of the cluster> in target/synod, or in
@@ -240,7 +243,8 @@ impl ClusterFlags {
         }
         ensure!(
             self.cluster == std::env::var_os("SYNOD_CLUSTER").map(PathBuf::from),
-            "--dev makes its own cluster file; nothing was started; leave out --cluster"
+            "--dev generates its own cluster file, so it can't be combined with --cluster; nothing was \
+             started"
         );
         let user_cluster = UserCluster::open(self.data_dir.clone(), is_dev)?;
         Ok((user_cluster.file.clone(), Some(user_cluster)))
@@ -265,9 +269,16 @@ impl ClusterFlags {
 }
 
 /// The data directory of a cluster file. An installed supervisor uses a relative path, so it also
-/// looks for existing data beside the file, and at the top of the example's clone.
+/// looks for existing data beside the file, and at the top of the example's clone. A generated
+/// cluster file is in its data directory.
 fn default_data_dir(file: &Path, name: &str) -> Result<PathBuf> {
     let usual = scenario::default_dirs()?.1.join(name);
+    if !usual.exists()
+        && let Some(directory) = stopped_cluster::data_directory_of(file)
+    {
+        return Ok(directory);
+    }
+
     let base = file.ancestors().nth(if file.ends_with(EXAMPLE) { 2 } else { 1 });
     Ok(match base.map(|base| base.join(&usual)) {
         Some(earlier) if earlier.exists() && !usual.exists() => earlier,
@@ -277,7 +288,7 @@ fn default_data_dir(file: &Path, name: &str) -> Result<PathBuf> {
 
 #[derive(Debug, Args)]
 struct ChaosFlags {
-    /// Seed of the kills; if missing, it is drawn and printed
+    /// Seed of the kills [default: a random one, which is printed]
     #[arg(long)]
     seed: Option<u64>,
     /// Milliseconds between two kills, on average
@@ -286,14 +297,14 @@ struct ChaosFlags {
     /// Milliseconds that a killed process stays down: one number, or MIN-MAX
     #[arg(long, value_name = "RANGE", default_value = "200-1500", value_parser = parse_range)]
     downtime_ms: (u64, u64),
-    /// Which processes are killed
+    /// The roles whose processes are killed
     #[arg(long, value_enum, value_delimiter = ',', default_value = "acceptor")]
     roles: Vec<RoleKind>,
-    /// Maximum number of processes down at once [default: as many acceptors as the quorums survive]
+    /// Maximum number of processes down at once [default: as many as the cluster tolerates]
     #[arg(long, value_name = "N")]
     at_once: Option<usize>,
-    /// Allow more processes down than the quorums survive: calls then fail as no-quorum or end as
-    /// unknown, but are never answered wrongly
+    /// Kill more processes than the cluster tolerates. Requests may then fail or time out, but
+    /// never get a wrong response
     #[arg(long)]
     beyond_quorum: bool,
 }
@@ -304,7 +315,11 @@ fn parse_range(text: &str) -> Result<(u64, u64), String> {
         Some((min, max)) => (number(min)?, number(max)?),
         None => (number(text)?, number(text)?),
     };
-    if min <= max { Ok((min, max)) } else { Err(format!("{min} is more than {max}")) }
+    if min <= max {
+        Ok((min, max))
+    } else {
+        Err(format!("the minimum {min} is greater than the maximum {max}"))
+    }
 }
 
 /// Releases the caller's locks and pipes, as daemon(7) asks. It must run before this process opens
@@ -387,7 +402,7 @@ async fn up(
     seconds: Option<u64>,
 ) -> Result<ExitCode> {
     if flags.detached_child {
-        setsid().context("cannot leave the terminal's session; nothing was started")?;
+        setsid().context("cannot detach from the terminal; nothing was started")?;
     }
     let (file, user_cluster) = flags.file(is_dev)?;
     let (cluster, _) = cluster::read(&file, &[])?;

@@ -158,7 +158,11 @@ impl SizeMonitor {
                 ("on disk", peak.disk_bytes, limit.disk_bytes),
             ] {
                 if bytes > max {
-                    found.push(format!("{node} took {} MiB {what}, more than {}", bytes >> 20, max >> 20));
+                    found.push(format!(
+                        "{node} used {} MiB {what}, more than the limit of {}",
+                        bytes >> 20,
+                        max >> 20
+                    ));
                 }
             }
         }

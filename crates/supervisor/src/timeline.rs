@@ -207,17 +207,23 @@ impl Event {
             }
             Event::CrashLoop { node, deaths, log, tail } => {
                 let tail: String = tail.iter().map(|line| format!("\n{:>29}| {line}", "")).collect();
-                ("crash loop", RED, node, format!("died {deaths} times in a row; end of {log}:{tail}"))
+                (
+                    "crash loop",
+                    RED,
+                    node,
+                    format!("exited {deaths} times in a row; last lines of {log}:{tail}"),
+                )
             }
             Event::Restarted { node, pid } => ("restarted", GREEN, node, format!("pid {pid}")),
             Event::NotStarted { node, why, back_in_ms } => {
-                ("not started", RED, node, format!("{why}; tried again in {back_in_ms} ms"))
+                ("not started", RED, node, format!("{why}; retrying in {back_in_ms} ms"))
             }
             Event::Round { round, what, lasted_ms, no_writes_ms, no_reads_ms, checked } => {
                 let [lasted, writes, reads] =
                     [lasted_ms, no_writes_ms, no_reads_ms].map(|ms| *ms as f64 / 1e3);
                 let rest = format!(
-                    "{what}, for {lasted:.1} s; no write for {writes:.2} s, no read for {reads:.2} s; {checked} calls checked"
+                    "{what}, for {lasted:.1} s; writes paused for {writes:.2} s, reads for {reads:.2} s; \
+                     {checked} requests checked"
                 );
                 ("round", GREEN, round, rest)
             }
@@ -333,7 +339,7 @@ impl Timeline {
     fn write(&mut self, at_s: f64, event: &impl Serialize, why: Option<&str>) {
         let json = serde_json::to_string(&Line { at_s, event, why }).expect("plain data with string keys");
         if let Err(error) = writeln!(self.file, "{json}") {
-            tracing::debug!(%error, "part of the timeline was not written");
+            tracing::debug!(%error, "failed to write some events to the timeline file");
         }
     }
 }

@@ -106,7 +106,8 @@ pub async fn run_with_upgrade(
 ) -> Result<ExitCode> {
     ensure!(
         upgrade_round.is_none_or(|round| round >= torture.round),
-        "the upgrade would come before the first round; nothing was started; raise --upgrade-round, or lower --round"
+        "the upgrade would come before the first round; nothing was started\n\
+         hint: raise --upgrade-round, or lower --round"
     );
     let bin_dirs = BinDirs::check(earlier_bin_dir, &torture.trial.bin_dir)?;
     run_releases(torture, &[], Some(bin_dirs), upgrade_round).await
@@ -129,7 +130,8 @@ async fn run_releases(
         .context("cannot enable fault injection for the disks")?;
     let listeners = local.cluster.nodes().map(|(node, address)| (node, address.to_string())).collect();
     let hosts: Vec<NodeId> = (1..=HOSTS).map(|host| ClientId(host).into()).collect();
-    let network = Network::open(&listeners, &hosts, seed).context("no network; nothing was started")?;
+    let network = Network::open(&listeners, &hosts, seed)
+        .context("cannot set up the proxies that inject network faults; nothing was started")?;
     let servers = Servers::prepare(&local, server_ids).context("nothing was started")?;
     let proxied = ProxiedConfig::new(&local, &network, &servers)?;
     let first_start = |program| match &bin_dirs {
@@ -201,7 +203,7 @@ async fn run_releases(
     let was_interrupted = supervisor.run_until_stopped(&mut stop, all_rounds).await?.is_none();
     let elapsed = started_at.elapsed();
     if was_interrupted {
-        println!("stopped: the last round isn't counted");
+        println!("interrupted: the last round isn't counted");
     }
     rounds.finish(elapsed).await
 }
@@ -232,7 +234,8 @@ impl ProxiedConfig<'_> {
     }
 
     fn cluster(&self, from: NodeId) -> Result<Cluster> {
-        Cluster::parse(&self.text(from), &[]).context("the cluster file with other addresses")
+        Cluster::parse(&self.text(from), &[])
+            .context("the generated cluster file with the proxies' addresses is invalid")
     }
 
     /// Writes the cluster file for `from`, and returns its path.

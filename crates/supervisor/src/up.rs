@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use synod_console::{Shutdown, eprintln, local_cluster, println};
+use synod_console::{Shutdown, eprintln, local_cluster, println, stopped_cluster};
 
 use crate::control::{ControlSocket, Executor, Registration, SocketPath};
 use crate::fault::{Chaos, kill};
@@ -55,8 +55,9 @@ impl Up {
     pub async fn check(file: &Path, bin_dir: PathBuf, data_dir: &Path, only: Option<u16>) -> Result<Up> {
         if let Ok(Some(_)) = SocketPath::new(data_dir, only).connect().await {
             bail!(
-                "a supervisor runs in {} already; nothing was started; stop it with `down`, or give a second cluster its own \
-                 --cluster and --data-dir",
+                "a supervisor is already running in {0}; nothing was started\n\
+                 hint: stop it with `synod-supervisor down --data-dir {0}`, or give a second cluster its \
+                 own --cluster and --data-dir",
                 data_dir.display()
             );
         }
@@ -100,13 +101,15 @@ impl Up {
         let mut ports = Ports::default();
         ports.try_claim_cluster(&local.cluster);
 
-        // If the cluster file is the repository's example file, lock the directory that contains
-        // it. The `synod` client selects that file automatically only while the directory is
-        // locked. Ignore a failure: the user can still pass the file to `synod` with `--cluster`.
-        let _lock = match local.cluster_file.parent() {
-            Some(directory) if local.cluster_file.ends_with(EXAMPLE) => local_cluster::claim(directory).ok(),
-            _ => None,
-        };
+        // If the cluster file is the repository's example or a generated one, lock the directory
+        // that contains it, unless this program has already done so. The lock shows the `synod`
+        // client that the file's cluster is running. Ignore a failure: the user can still reach the
+        // cluster with `--endpoints`.
+        let file = &local.cluster_file;
+        let example = if file.ends_with(EXAMPLE) { file.parent().map(PathBuf::from) } else { None };
+        let _lock = example
+            .or_else(|| stopped_cluster::stopped_directory_of(file))
+            .map(|directory| local_cluster::claim(&directory));
 
         let upkeep = Upkeep::new(local, socket.as_ref()).context("nothing was started")?;
         let is_new = local.needs_formation().context("cannot mark the cluster as new")?;
@@ -116,6 +119,9 @@ impl Up {
             synod_protocol::printable(&local.cluster.name),
             local.cluster_file.display()
         );
+        if is_new {
+            println!("creating a new, empty cluster in {}", local.data_dir.display());
+        }
         let mut stop = Shutdown::listen()?;
         if self.has_lifeline {
             stop.watch_stdin();
@@ -150,7 +156,7 @@ impl Up {
             let why = tokio::select! {
                 never = commands => match never {},
                 () = executor.down_requested() => "asked by `synod-supervisor down`",
-                ended = supervised => ended.map(|()| "the time of --for is over")?,
+                ended = supervised => ended.map(|()| "the time limit of --for was reached")?,
                 loss = upkeep.run(&supervisor) => return Err(loss),
             };
             supervisor.set_stop_reason(why);
@@ -162,7 +168,7 @@ impl Up {
         let killed = supervisor.stop().await;
         ended?;
         println!(
-            "stopped; chaos killed {} and restarted {}, {} died by themselves; data and logs are in {}",
+            "stopped; chaos killed {} and restarted {}, {} exited unexpectedly; data and logs are in {}",
             counts.kills,
             counts.restarts,
             counts.deaths,
@@ -180,13 +186,15 @@ impl Up {
             Ok(socket) => Ok(Some(socket)),
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
                 bail!(
-                    "{} is taken; nothing was started; stop the other supervisor, or move that file",
+                    "the control socket {} is in use; nothing was started\n\
+                     hint: stop the other supervisor, or move that file away",
                     path.display()
                 )
             }
             Err(error) => {
                 eprintln!(
-                    "`ps`, `kill` and the like won't work: cannot listen at {}: {error}",
+                    "warning: control commands such as `ps` and `kill` won't work: cannot listen at {}: \
+                     {error}",
                     path.display()
                 );
                 Ok(None)

@@ -20,7 +20,7 @@ use crate::output::{Format, print_json};
 /// Manage users: users have roles, and a role may read or write certain keys
 ///
 /// Users authenticate with their own certificate (`synod admin certificates --user`), or log in at
-/// a gateway with their password. The cluster's `client.pem` grants all rights.
+/// a gateway with their password. The cluster's `client.pem` grants all permissions.
 #[derive(Debug, Subcommand)]
 pub(crate) enum User {
     /// Print the users and their roles
@@ -29,7 +29,7 @@ pub(crate) enum User {
         #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
         output: Format,
     },
-    /// Add a user, initially without rights
+    /// Add a user, initially without permissions
     Add {
         user: String,
         /// Ask for a password, with which the user logs in at a gateway; or read it from standard
@@ -44,22 +44,22 @@ pub(crate) enum User {
     Password { user: String },
     /// Give a user a role. The role `root` may do everything
     Give { user: String, role: String },
-    /// Take a role from a user
+    /// Revoke a role from a user
     Take { user: String, role: String },
     /// Set whether clients of gateways must log in
     ///
-    /// While login is off, every client that reaches a gateway has all rights. First add the user
-    /// `root` with a password, and give it the role `root`.
+    /// While this is off, every client that reaches a gateway has all permissions. First add the
+    /// user `root` with a password, and give it the role `root`.
     Login { required: Switch },
 }
 
 /// Manage roles and the keys that they may read and write
 ///
-/// A new role has no rights. Add rights with `grant`, and give the role to users with `synod user
-/// give`.
+/// A new role has no permissions. Add them with `grant`, and give the role to users with
+/// `synod user give`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Role {
-    /// Print the roles and what they may do
+    /// Print the roles and their permissions
     List {
         /// Output format
         #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
@@ -76,7 +76,7 @@ pub(crate) enum Role {
         #[command(flatten)]
         keys: KeyRangeArgs,
     },
-    /// Revoke a right. Name the keys as they were granted, or as `synod role list` prints them
+    /// Revoke a permission. Name the keys as they were granted, or as `synod role list` shows them
     Revoke {
         role: String,
         #[command(flatten)]
@@ -205,7 +205,10 @@ async fn revoked_range(
         let keys = key_args.named_keys()?;
         ensure!(
             grants.get(&keys).is_none_or(|access| access.to_string() == typed),
-            Usage(format!("{role} has `{}` for these keys, not `{typed}`; nothing was done", grants[&keys]))
+            Usage(format!(
+                "the role {role} has the permission `{}` for these keys, not `{typed}`; nothing was done",
+                grants[&keys]
+            ))
         );
         return Ok(keys);
     }
@@ -240,10 +243,10 @@ async fn submit(invocation: &Invocation, change: RightsChange) -> anyhow::Result
             (rights.roles.get(role)?.get(keys)? == access).then_some("the role already has this permission")
         }),
         RightsChange::RequireLogin { .. } => {
-            before().await.and_then(|rights| rights.login.then_some("login is already on"))
+            before().await.and_then(|rights| rights.login.then_some("authentication is already on"))
         }
         RightsChange::RequireNoLogin => {
-            before().await.and_then(|rights| (!rights.login).then_some("login is already off"))
+            before().await.and_then(|rights| (!rights.login).then_some("authentication is already off"))
         }
         _ => None,
     };
@@ -285,14 +288,14 @@ async fn set_password(
 /// first line of standard input.
 fn ask_password(invocation: &Invocation, user: &str) -> anyhow::Result<String> {
     let typed = if stdin().is_terminal() {
-        let typed = rpassword::prompt_password(format!("new password of {user}: "))?;
+        let typed = rpassword::prompt_password(format!("new password for {user}: "))?;
         let again = rpassword::prompt_password("once more: ")?;
-        ensure!(typed == again, "those are two different passwords; nothing was done");
+        ensure!(typed == again, "the passwords don't match; nothing was done");
         typed
     } else {
         invocation.input()?;
         let mut line = String::new();
-        stdin().read_line(&mut line).context("the password can't be read; nothing was done")?;
+        stdin().read_line(&mut line).context("cannot read the password; nothing was done")?;
         line.trim_end_matches(['\r', '\n']).to_string()
     };
     ensure!(!typed.is_empty(), "a password can't be empty; nothing was done");

@@ -34,15 +34,15 @@ pub(crate) const STDIO: &str = "-";
 
 /// Write the whole state of a running cluster into one file
 ///
-/// The state is that of one slot, at or after every write that was acknowledged before the command
-/// began; clients are served meanwhile. The file is checksummed, and gets its name only when it is
-/// whole and synced. On standard output, one that breaks off has no end mark, the exit code isn't
-/// 0, and `verify-backup` and `restore` refuse it. It has all keys, leases, users and roles.
+/// The backup is a consistent copy of all keys, leases, users and roles. It includes every write
+/// that was acknowledged before the command began, and the cluster keeps serving meanwhile. The
+/// file is checksummed, and appears only when it is complete and synced. If a backup to standard
+/// output is interrupted, the exit code isn't 0, and `verify-backup` and `restore` reject it.
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
     /// The file to write, or - for standard output
     file: PathBuf,
-    /// Replace the file if there is one; never a device, pipe, directory or link
+    /// Overwrite an existing file, unless it is a device, pipe, directory or link
     #[arg(long)]
     force: bool,
     /// Treat FILE as a directory: write a backup with a new name into it, verify it, and then
@@ -60,13 +60,14 @@ pub(crate) struct Backup {
 
 /// Restore a backup, or any point in time of an archive, into a new cluster
 ///
-/// Start the processes with empty data directories: the command forms the cluster itself. A formed
-/// one must never have taken a write. The whole file is verified before anything is sent. Every key
-/// keeps its revisions and its version. If the restore is interrupted, run it again with the same
-/// file to resume; until it has finished, the cluster serves no client and takes no other backup.
+/// Start the processes with empty data directories: the command forms the cluster itself. If it is
+/// already formed, it must never have been written to. The whole file is verified before anything
+/// is sent. Every key keeps its revisions and its version. If the restore is interrupted, run it
+/// again with the same file to resume. Until it has finished, the cluster serves no clients, and
+/// no other backup can be restored into it.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The backup or snapshot of etcd, which may be packed with gzip; an archive's directory; or -
+    /// A backup or etcd snapshot, optionally compressed with gzip; an archive's directory; or -
     /// for standard input. A pipe is first copied to TMPDIR
     file: PathBuf,
     /// The recovery target in an archive: a revision, or a time such as '2026-12-24 09:30' in this
@@ -101,17 +102,26 @@ impl Backup {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let Backup { mut file, force, keep, stale, output } = self;
         let made = if file == Path::new(STDIO) {
-            ensure!(keep.is_none(), Usage("--keep needs a directory instead of -; nothing was done".into()));
+            ensure!(
+                keep.is_none(),
+                Usage(
+                    "--keep needs a directory, and can't be used with standard output (-); nothing was done"
+                        .into()
+                )
+            );
             ensure!(
                 output != Format::Json,
                 Usage(
-                    "the backup and JSON can't share standard output: name a file; nothing was done".into()
+                    "the backup and the JSON report can't both go to standard output; nothing was done\n\
+                     hint: write the backup to a file"
+                        .into()
                 )
             );
             let is_shown = std::io::stdout().is_terminal();
             ensure!(
                 !is_shown,
-                "a backup is no text for a terminal: send it on, or name a file; nothing was done"
+                "refusing to write a binary backup to a terminal; nothing was done\n\
+                 hint: redirect standard output, or give a file name"
             );
             make(invocation, Target::stream(Output)?, stale).await?
         } else if let Some(keep) = keep {
@@ -166,7 +176,7 @@ pub(crate) async fn describe_age(invocation: &Invocation, slot: Slot) -> String 
 /// Like [`make`], but removes the partial file if a signal arrives.
 async fn make_file(invocation: &Invocation, target: Target, stale: bool) -> anyhow::Result<BackupInfo> {
     let made = Shutdown::listen()?.run_until_requested(make(invocation, target, stale)).await;
-    made.context("stopped as asked; no backup was made")?
+    made.context("interrupted; no backup was made")?
 }
 
 /// Writes a backup to `target`. Unless `stale` is set, it includes every acknowledged write.
@@ -178,7 +188,8 @@ async fn make(invocation: &Invocation, target: Target, stale: bool) -> anyhow::R
 
     let client = invocation.client();
     let learners = backup::attach(&client).await;
-    let hint = "can't learn what was acknowledged so far, and no backup was made; `--stale` takes the newest state that a learner has";
+    let hint = "no backup was made, because the latest acknowledged write couldn't be determined (`--stale` \
+         backs up a learner's state without that check)";
     let min_slot = backup::linearizable_slot(&client).await.context(hint)?;
     drop(client);
     Ok(learners.back_up(target, min_slot, report).await?)
@@ -193,7 +204,8 @@ fn open(file: &Path) -> anyhow::Result<File> {
     let opened = if file == Path::new(STDIO) {
         ensure!(
             !std::io::stdin().is_terminal(),
-            "a backup can't be read from a terminal: name its file; nothing was done"
+            "cannot read a backup from a terminal; nothing was done\n\
+             hint: give the name of the backup file, or pipe it in"
         );
         std::io::stdin().as_fd().try_clone_to_owned().map(File::from)
     } else {
@@ -210,14 +222,18 @@ fn open_at(path: &Path, at: Option<Moment>) -> anyhow::Result<(File, Option<Repl
         let file = open(path)?;
         ensure!(
             at.is_none(),
-            Usage("a backup has only one revision: --at needs the directory of `synod archive`".into())
+            Usage(
+                "--at needs an archive, because a backup contains only one revision\n\
+                 hint: leave out --at, or give the directory that `synod archive` writes"
+                    .into()
+            )
         );
         return Ok((file, None));
     }
 
     if let Some(Moment::Revision(own)) = at {
         eprintln!(
-            "--at means Synod's revision {own}, which is etcd:{} for etcd's clients",
+            "--at means Synod's revision {own}, which etcd clients see as etcd:{}",
             own.0.saturating_add(1)
         );
     }
@@ -271,7 +287,10 @@ impl Restore {
             file = backup::spool(file).with_context(|| format!("{name} wasn't restored"))?;
         }
         if self.file == Path::new(STDIO) && matches!(file.read_at(&mut [0], 0), Ok(0)) {
-            bail!("standard input is empty; check the file, and that `kubectl exec` or `docker exec` has -i");
+            bail!(
+                "standard input is empty\n\
+                 hint: check the file, and that `kubectl exec` or `docker exec` has the flag -i"
+            );
         }
 
         let mut wanted = LoadOptions::default();
@@ -292,13 +311,14 @@ impl Restore {
         self.output.receipt(&json!({ "keys": summary.keys, "revision": summary.revision.0 }));
         if loaded.was_finished {
             eprintln!(
-                "{name} was restored already, at revision {}; nothing was changed, and the cluster takes writes",
+                "{name} was already restored, at revision {}; nothing was changed, and the cluster \
+                 accepts writes",
                 summary.revision
             );
             return Ok(Exit::Ok);
         }
         eprintln!(
-            "restored {name}: {} keys, revision {}; the cluster takes writes",
+            "restored {name}: {} keys, revision {}; the cluster accepts writes",
             summary.keys, summary.revision
         );
         Ok(Exit::Ok)

@@ -16,6 +16,7 @@ use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand}
 use rustix::fs::{FileType, fstat};
 use synod_client::{ConnectError, Endpoints};
 use synod_console::cluster::{ClusterFileError, ClusterFlags};
+use synod_console::stopped_cluster::Stopped;
 use synod_console::{ClusterSource, duration, eprintln, fail};
 use synod_protocol::cluster::{Override, Protection, Settings};
 use synod_protocol::tuning::Tuning;
@@ -24,37 +25,37 @@ use crate::auth;
 use crate::backup::{self, archive};
 use crate::cluster::{admin, explain, status, top, workload};
 use crate::coordination::{elect, lease, lock};
-use crate::exit::{Exit, report_exit};
+use crate::exit::{Exit, is_timeout, report_exit};
 use crate::invocation::{Invocation, Source};
 use crate::kv::{compact, du, import, incr, list, log, put_get_delete, txn, watch};
+use crate::outage::Outage;
 
 const EXIT_CODES: &str = "\
 Exit codes:
   0  ok
-  1  not found, or failed for certain
-  2  usage or configuration
-  3  no quorum: nobody took the call, nothing was done
-  4  outcome unknown: it may or may not have happened";
+  1  not found, or the command failed
+  2  usage or configuration error
+  3  cluster unavailable (for example, no quorum): the request had no effect
+  4  outcome unknown: the write may or may not have taken effect";
 
 /// Use and administer a Synod cluster: a key-value store that is replicated by Paxos.
 ///
-/// A put or delete that was acknowledged is on the disks of a quorum of acceptors and takes effect
-/// once. A get sees every write acknowledged before it began. Data goes to standard output,
-/// messages to standard error. Without a command, this is a prompt, or runs the lines of standard
-/// input. Without a cluster file or addresses, it uses the cluster that `synod-supervisor up` has
-/// made.
+/// An acknowledged put or delete is on the disks of a quorum of acceptors, and takes effect exactly
+/// once. A get sees every write that was acknowledged before the get began. Data goes to standard
+/// output, and messages go to standard error. Without a command, `synod` opens an interactive
+/// prompt, or runs the commands on standard input. Without --cluster or --endpoints, it uses the
+/// local cluster of `synod-supervisor up`.
 #[derive(Debug, Parser)]
 #[command(name = "synod", version, after_help = EXIT_CODES)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     cluster: ClusterFlags,
-    /// Instead of a cluster file: the addresses of one or more members, with commas between them
+    /// Comma-separated addresses of one or more members, to use instead of a cluster file
     #[arg(long, env = "SYNOD_ENDPOINTS", value_name = "HOST:PORT", global = true)]
     endpoints: Option<String>,
     #[command(flatten)]
     deadline_flag: DeadlineFlag,
-    /// What is logged to standard error: error, warn, info, debug, trace, or by module
-    /// (synod_client=debug)
+    /// Log level: error, warn, info, debug or trace, or a filter such as synod_client=debug
     #[arg(long, env = "SYNOD_LOG", value_name = "FILTER", global = true, default_value = "warn")]
     log: String,
     /// With commands on standard input: continue after a line has failed. The exit code is that of
@@ -103,7 +104,7 @@ impl Arguments {
 /// interactive prompt.
 #[derive(Debug, Args)]
 struct DeadlineFlag {
-    /// Deadline of each call, in milliseconds or with a unit, such as 30s
+    /// Timeout of each request, in milliseconds or with a unit, such as 30s
     #[arg(long, env = "SYNOD_DEADLINE_MS", value_name = "MS", global = true, default_value_t = 5_000,
           value_parser = duration::millis(1..=86_400_000))]
     deadline_ms: u64,
@@ -115,7 +116,7 @@ enum Command {
     Put(put_get_delete::Put),
     /// Print a key's value: raw bytes for a file or pipe, text for a terminal
     Get(put_get_delete::Get),
-    /// Remove a key and say whether it was there
+    /// Delete a key, and report whether it existed
     Delete(put_get_delete::Delete),
     /// Print keys with their values, in order, from one consistent snapshot
     List(list::List),
@@ -142,7 +143,7 @@ enum Command {
     Backup(backup::Backup),
     Archive(archive::Archive),
     Restore(backup::Restore),
-    /// Form a cluster, change its members, make certificates
+    /// Form a cluster, change its members, or create certificates
     Admin(admin::Admin),
     #[command(flatten)]
     Tool(tools::Tool),
@@ -200,6 +201,17 @@ pub(crate) fn run() -> ExitCode {
         }
     };
 
+    // The commands that need the file are exempt, because some of them work on a stopped cluster.
+    if !needs_file && let Some(file) = &invocation.file {
+        // A user who has named the file may be starting the cluster at this moment.
+        let may_wait =
+            arguments.cluster.cluster.is_some() || command.as_ref().is_some_and(Command::outlasts_outages);
+        if let Err(stopped) = Stopped::check(file, &invocation.cluster, may_wait) {
+            fail("synod", &stopped);
+            return Exit::NoQuorum.into();
+        }
+    }
+
     if arguments.endpoints.is_some() && command.as_ref().is_some_and(Command::is_short_lived) {
         // The time spent on discovering the cluster counts towards the request's deadline.
         invocation.deadline =
@@ -237,7 +249,23 @@ pub(crate) fn run() -> ExitCode {
 }
 
 impl Command {
+    /// Runs the command. If a request times out, attaches the [`Outage`] that explains it.
     async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        // The operators' commands poll the members themselves.
+        let needs_cause = !self.is_for_operators() && !matches!(self, Command::Restore(_));
+
+        match self.dispatch(invocation).await {
+            Err(error) if needs_cause && is_timeout(&error) => {
+                match Outage::find(&invocation.cluster, invocation.deadline).await {
+                    Some(outage) => Err(error.context(outage)),
+                    None => Err(error),
+                }
+            }
+            ended => ended,
+        }
+    }
+
+    async fn dispatch(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         if let Some(exit) = self.run_offline(invocation.source == Source::Script)? {
             return Ok(exit);
         }
@@ -245,7 +273,9 @@ impl Command {
             && let Ok(Some(user)) = synod_link::own_user(&invocation.cluster)
         {
             bail!(
-                "no user may ask for this, and this is the certificate of {user}: it takes the cluster's own client.pem"
+                "this command needs the administrator's certificate, but the certificate in use belongs \
+                 to the user {user}\n\
+                 hint: set --tls to the directory with the cluster's own client.pem"
             );
         }
 
@@ -304,6 +334,15 @@ impl Command {
             | Command::Compact(_)
             | Command::User(_)
             | Command::Role(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Whether the command is meant to report an outage, or to wait until it is over.
+    fn outlasts_outages(&self) -> bool {
+        match self {
+            Command::Status(_) | Command::Top(_) | Command::Archive(_) => true,
+            Command::Get(get) => get.waits(),
             _ => false,
         }
     }
@@ -382,7 +421,7 @@ fn prepare(
     wait: Option<Duration>,
 ) -> anyhow::Result<(Invocation, tokio::runtime::Runtime)> {
     let filter = tracing_subscriber::EnvFilter::try_new(&arguments.log)
-        .with_context(|| format!("--log {:?} is no filter", arguments.log))?;
+        .with_context(|| format!("invalid --log filter {:?}", arguments.log))?;
     synod_console::log_lines().with_env_filter(filter).init();
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

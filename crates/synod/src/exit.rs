@@ -9,10 +9,13 @@ use synod_operator::UpgradeError;
 use synod_operator::rpc::RpcError;
 use synod_operator::text::EscapeError;
 
+use crate::outage::Outage;
+
 /// The message for a write whose outcome is unknown.
-const UNKNOWN: &str = "no answer before the deadline: the call may have happened, or may still happen, even after a read \
-                       that doesn't show it; nothing else is affected; repeat the write only if that does no harm, or \
-                       with a condition such as --if-revision";
+const UNKNOWN: &str = "the write timed out, and its outcome is unknown: it may have taken effect, or may still take effect later";
+/// The advice for such a write. A read wouldn't settle the matter, since the write may come later.
+const RETRY_ADVICE: &str =
+    "retry the write only if it is safe to apply twice, or with a condition such as --if-revision";
 
 /// An error in the command line or its input, which leads to exit code 2.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +61,7 @@ impl Exit {
 /// Prints the error, if there is one, and returns the exit code.
 pub(crate) fn report_exit(ended: anyhow::Result<Exit>) -> Exit {
     ended.unwrap_or_else(|error| {
-        match describe_unknown(&error) {
+        match describe_timeout(&error) {
             Some(text) => eprintln!("synod: {text}"),
             None => fail("synod", error.as_ref()),
         }
@@ -66,17 +69,38 @@ pub(crate) fn report_exit(ended: anyhow::Result<Exit>) -> Exit {
     })
 }
 
-/// If the error means that a write's outcome is unknown, returns a message that suits the command
-/// line. The client library's own message recommends calling a Rust function, which is useless in a
-/// shell. Two kinds of upgrade errors may quote the library's message, so they are reworded too.
-fn describe_unknown(error: &anyhow::Error) -> Option<String> {
+/// Returns the message for a timeout, if the client library's own message doesn't suit. That is so
+/// if an [`Outage`] was found, and for an unknown outcome, where the library recommends calling a
+/// Rust function. Two kinds of upgrade errors may quote that advice, so they are reworded too.
+fn describe_timeout(error: &anyhow::Error) -> Option<String> {
+    let outage = error.downcast_ref::<Outage>();
     let mut context = String::new();
-    for cause in error.chain() {
-        if matches!(call_error(cause), Some(CallError::Unknown))
-            || matches!(cause.downcast_ref(), Some(synod_client::Error::Call(CallError::Unknown)))
-        {
-            return Some(context + UNKNOWN);
+
+    // An outage is the first link of the chain.
+    for cause in error.chain().skip(outage.iter().len()) {
+        let call = match cause.downcast_ref() {
+            Some(synod_client::Error::Call(call)) => Some(call),
+            _ => call_error(cause),
+        };
+        match (call, outage) {
+            (Some(CallError::Unknown), None) => {
+                return Some(format!("{context}{UNKNOWN}\nhint: {RETRY_ADVICE}"));
+            }
+            (Some(CallError::Unknown), Some(outage)) => {
+                return Some(format!(
+                    "{context}{UNKNOWN}\ncause: {outage}\nhint: {}; {RETRY_ADVICE}",
+                    outage.remedy
+                ));
+            }
+            (Some(CallError::Failed(Failure::NoQuorum { .. })), Some(outage)) => {
+                return Some(format!(
+                    "{context}the request timed out and had no effect: {outage}\nhint: {}, then try again",
+                    outage.remedy
+                ));
+            }
+            _ => {}
         }
+
         if let Some(upgrade @ (UpgradeError::Unavailable(_) | UpgradeError::Unfinished(_))) =
             cause.downcast_ref::<UpgradeError>()
         {
@@ -85,6 +109,11 @@ fn describe_unknown(error: &anyhow::Error) -> Option<String> {
         context += &format!("{cause}: ");
     }
     None
+}
+
+/// Whether the error is that of a request which has reached its deadline.
+pub(crate) fn is_timeout(error: &anyhow::Error) -> bool {
+    matches!(exit_of(error), Exit::NoQuorum | Exit::Unknown)
 }
 
 /// Formats an upgrade error, with `UNKNOWN` in place of the client library's message about an
@@ -131,10 +160,10 @@ mod tests {
     #[test]
     fn an_unknown_outcome_is_known_by_its_type() {
         let wrapped = anyhow::Error::new(RecipeError::Call(CallError::Unknown)).context("line 3");
-        assert_eq!(describe_unknown(&wrapped), Some(format!("line 3: {UNKNOWN}")));
+        assert_eq!(describe_timeout(&wrapped), Some(format!("line 3: {UNKNOWN}\nhint: {RETRY_ADVICE}")));
 
         let words = CallError::Unknown.to_string();
-        assert!(describe_unknown(&UpgradeError::Unfinished(words.clone()).into()).unwrap().contains(UNKNOWN));
-        assert_eq!(describe_unknown(&Usage(words).into()), None);
+        assert!(describe_timeout(&UpgradeError::Unfinished(words.clone()).into()).unwrap().contains(UNKNOWN));
+        assert_eq!(describe_timeout(&Usage(words).into()), None);
     }
 }

@@ -73,7 +73,8 @@ impl Invocation {
             Source::Script => "in a script",
         };
         bail!(Usage(format!(
-            "commands can't read standard input {context}: write all in the line; nothing was done"
+            "commands can't read standard input {context}; nothing was done\n\
+             hint: give the value or other input as arguments on the same line"
         )))
     }
 
@@ -81,7 +82,7 @@ impl Invocation {
     pub(crate) async fn close(&self) {
         let Some(client) = self.client.get() else { return };
         if let Err(error) = client.with_deadline(CLOSE_TIMEOUT).close().await {
-            tracing::info!(%error, "the session was not ended; it expires by itself");
+            tracing::info!(%error, "failed to close the client's session, which will expire instead");
         }
     }
 }

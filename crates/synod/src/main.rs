@@ -11,6 +11,7 @@ mod exit;
 mod input;
 mod invocation;
 mod kv;
+mod outage;
 mod output;
 
 use std::process::ExitCode;

@@ -93,7 +93,7 @@ async fn put_get_and_delete_keep_data_and_messages_apart() {
     assert_eq!((code(&delete), delete.stdout.len()), (0, 0));
     assert!(messages(&delete).starts_with("deleted"));
     let delete = cluster.synod(&["delete", "k"], b"").await;
-    assert!(code(&delete) == 1 && messages(&delete).starts_with("it wasn't there"));
+    assert!(code(&delete) == 1 && messages(&delete).starts_with("the key didn't exist"));
     let get = cluster.synod(&["get", "k"], b"").await;
     assert_eq!((code(&get), get.stdout.len(), messages(&get).as_str()), (1, 0, "not found\n"));
     assert_eq!(cluster.fake.state().machine.sessions(), Vec::new(), "every session was ended");
@@ -151,11 +151,15 @@ async fn no_quorum_unknown_and_refused_have_their_codes() {
     let cluster = cluster("codes").await;
     cluster.fake.state().leader = 0;
     let output = cluster.synod(&["--deadline-ms", "200", "put", "k", "v"], b"").await;
-    assert!(code(&output) == 3 && messages(&output).contains("nothing was done"), "{}", messages(&output));
+    assert!(code(&output) == 3 && messages(&output).contains("had no effect"), "{}", messages(&output));
     cluster.fake.state().leader = 1;
     cluster.fake.state().lose_calls = true;
     let output = cluster.synod(&["--deadline-ms", "1500", "put", "k", "v"], b"").await;
-    assert!(code(&output) == 4 && messages(&output).contains("may have happened"), "{}", messages(&output));
+    assert!(
+        code(&output) == 4 && messages(&output).contains("may have taken effect"),
+        "{}",
+        messages(&output)
+    );
     cluster.fake.state().lose_calls = false;
     let long = vec![7; (1 << 20) + 1];
     let output = cluster.synod(&["put", "k"], &long).await;
@@ -311,7 +315,7 @@ impl Prompt {
             script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
         let (keyboard, screen) = (script.stdin.take().unwrap(), script.stdout.take().unwrap());
         let mut prompt = Prompt { script, keyboard, screen, shown: String::new() };
-        prompt.shows("`help` helps").await;
+        prompt.shows("type `help`").await;
         prompt.shows("synod> ").await;
         prompt
     }
@@ -348,8 +352,8 @@ async fn the_prompt_runs_commands_in_one_session_and_remembers_its_lines() {
     assert_eq!(cluster.fake.state().machine.sessions().len(), 1, "all lines share a session");
     prompt.answers("get k\r", "\na  b\r\n").await;
     prompt.answers("fly\r", "unrecognized").await;
-    prompt.answers("put k 'a\r", "isn't closed").await;
-    prompt.answers("put k\r", "write all in the line").await;
+    prompt.answers("put k 'a\r", "unclosed").await;
+    prompt.answers("put k\r", "on the same line").await;
     prompt.answers("put --help\r", "Usage: put").await;
     prompt.press("\x04").await;
     assert!(prompt.script.wait().await.unwrap().success());
@@ -357,6 +361,17 @@ async fn the_prompt_runs_commands_in_one_session_and_remembers_its_lines() {
     let mut prompt = Prompt::open(&cluster).await;
     let up = "\x1b[A";
     prompt.answers(&(up.repeat(5) + "\r"), "\na  b\r\n").await;
+    std::fs::remove_dir_all(cluster.file.with_extension("state")).unwrap();
+}
+
+#[tokio::test]
+async fn all_pasted_lines_run() {
+    let cluster = cluster("paste").await;
+    let mut prompt = Prompt::open(&cluster).await;
+
+    // Some terminals mark the start and end of a paste, and others don't.
+    prompt.answers("\x1b[200~put a 'one\rtwo'\r# a comment\rget a\r\x1b[201~\r", "\none\r\ntwo\r\n").await;
+    prompt.answers("put b 1\rput b three\rget b\r", "\nthree\r\n").await;
     std::fs::remove_dir_all(cluster.file.with_extension("state")).unwrap();
 }
 
@@ -369,7 +384,7 @@ async fn ctrl_c_ends_what_runs_and_not_the_prompt() {
     while cluster.fake.state().machine.sessions().is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    prompt.answers("\x03", "may still happen").await;
+    prompt.answers("\x03", "may still take effect").await;
     prompt.answers("sta\t --output json\r", "\"acceptors\"").await;
     std::fs::remove_dir_all(cluster.file.with_extension("state")).unwrap();
 }

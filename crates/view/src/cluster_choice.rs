@@ -6,6 +6,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches};
 use synod_client::Endpoints;
 use synod_console::cluster::{ClusterFileError, ClusterFlags};
+use synod_console::stopped_cluster::Stopped;
 use synod_console::{ClusterSource, eprintln};
 use synod_protocol::cluster::Protection;
 use synod_protocol::{Cluster, printable};
@@ -29,7 +30,10 @@ impl ClusterChoice {
             (endpoints.discover().await?, addresses.clone())
         } else {
             let flags = self.flags.or_local()?;
-            (flags.load(&[])?, flags.cluster.unwrap_or_default().display().to_string())
+            let cluster = flags.load(&[])?;
+            let file = flags.cluster.unwrap_or_default();
+            Stopped::check(&file, &cluster, true)?;
+            (cluster, file.display().to_string())
         };
 
         eprintln!("Watching the cluster {} ({source}).", printable(&cluster.name));

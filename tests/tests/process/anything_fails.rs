@@ -33,7 +33,7 @@ async fn s2_a_torture_finds_what_disks_lose_that_lie_about_their_syncs() {
     let arguments = ["--lying-disks", "--only", "kill every process"];
     let (code, printed, report) = torture("lying-disks", &arguments).await;
     assert_eq!(code, Some(1), "{printed}");
-    assert!(report["failures"][0].as_str().unwrap().contains("answers are wrong"), "{report}");
+    assert!(report["failures"][0].as_str().unwrap().contains("responses were wrong"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

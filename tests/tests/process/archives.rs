@@ -55,7 +55,7 @@ async fn replace(daemons: &mut Daemons) {
 
 /// This output, and then what `--at` says on standard error.
 fn at_revision(output: &str, own: u64) -> String {
-    format!("{output}--at means Synod's revision {own}, which is etcd:{} for etcd's clients\n", own + 1)
+    format!("{output}--at means Synod's revision {own}, which etcd clients see as etcd:{}\n", own + 1)
 }
 
 #[tokio::test]

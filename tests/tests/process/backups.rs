@@ -198,10 +198,10 @@ async fn i10_a_backup_under_load_is_one_state_and_a_new_cluster_gets_all_of_it()
     let said = ended(&synod(&target, &["restore", other.to_str().unwrap()]).await, 1);
     assert!(said.contains("another backup"), "{said}");
     let said = ended(&synod(&target, &["restore", path]).await, 0);
-    assert!(said.contains("the cluster takes writes"), "{said}");
+    assert!(said.contains("the cluster accepts writes"), "{said}");
     is_restored(&target, &records).await;
     let said = ended(&synod(&target, &["restore", path]).await, 0);
-    assert!(said.contains("was restored already"), "{said}");
+    assert!(said.contains("was already restored"), "{said}");
     let put = client.put("after", "restored").await.unwrap();
     assert_eq!(put.value, verified.summary.revision.next(), "revisions go on");
     let said = ended(&synod(&target, &["restore", path]).await, 1);

@@ -90,7 +90,9 @@ async fn i22_older_revisions_and_their_times_outlive_stops_and_kills() {
         client.delete("k7").await.unwrap();
         daemons.stop(l1).await;
         daemons.start_with(l1, &flags);
-        assert!(ended(&synod(&daemons, &["list", "--at", "449"]).await, 1).contains("remembers is 450"));
+        assert!(
+            ended(&synod(&daemons, &["list", "--at", "449"]).await, 1).contains("available revision is 450")
+        );
         let log = ended(&synod(&daemons, &["log", "k7"]).await, 0);
         assert!(
             log.starts_with("501\t20") && log.contains("\tdelete\n") && log.contains("\tput\teeee"),

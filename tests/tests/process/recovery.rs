@@ -133,7 +133,7 @@ async fn i25_three_of_five_acceptors_are_lost_and_the_survivors_run_with_tls_and
     assert!(new.rights().await.unwrap().login && new.leases().await.unwrap().len() == 1);
     assert!(new.put("next", "1").await.unwrap().value > Revision(last.0 + 1_000_000_000));
     says(&synod(&daemons, "admin recover --yes", 1).await, &["needs no recovery"]);
-    says(&synod(&daemons, "admin recover old --yes", 0).await, &["has finished already"]);
+    says(&synod(&daemons, "admin recover old --yes", 0).await, &["has already finished"]);
 
     for node in [NodeId::from(A[4]), L[1].into()] {
         daemons.kill(node);

@@ -95,7 +95,7 @@ async fn the_readmes_program_puts_gets_and_deletes() {
     let (_, rest) = crate::readmes::README.split_once("```rust\n").unwrap();
     let (source, _) = rest.split_once("```").unwrap();
     assert_eq!(printed(&daemons, source, &["synod_client"]), "Some(b\"hello\")\n");
-    assert_eq!(daemons.client().get("greeting").await.unwrap().value, None);
+    assert_eq!(daemons.client().get("words/greeting").await.unwrap().value, None);
 }
 
 /// Each learner answers alone, so that it can't take the other one's state. That of l1 is in

@@ -56,7 +56,7 @@ async fn m1_an_acceptor_gets_an_empty_disk_and_two_others_may_then_be_killed() {
     let refused = synod(&daemons, &["admin", "change", "--replace", "a9"]).await;
     assert!(!refused.status.success(), "there is no a9");
     let idle = is_ok(&synod(&daemons, &["admin", "change", "--replace", "a2"]).await);
-    assert!(idle.contains("nothing to do: members number 1"), "a2 is well: {idle}");
+    assert!(idle.contains("nothing to do: membership version 1"), "a2 is well: {idle}");
 
     // a2's directory is lost. a2 doesn't vote and says what to do, and the cluster goes on.
     daemons.kill(A2);
@@ -73,7 +73,10 @@ async fn m1_an_acceptor_gets_an_empty_disk_and_two_others_may_then_be_killed() {
     assert_eq!(formation(&daemons, A2).await, Some(Formation::Empty));
 
     let done = is_ok(&synod(&daemons, &["admin", "change", "--replace", "a2"]).await);
-    assert!(done.contains("a2 gets a new disk") && done.contains("members number 2 are in force"), "{done}");
+    assert!(
+        done.contains("a2 gets a new disk") && done.contains("membership version 2 is in effect"),
+        "{done}"
+    );
     assert!(matches!(formation(&daemons, A2).await, Some(Formation::Open { .. })));
     until_healed(&daemons, A2, 6).await;
 

@@ -37,6 +37,11 @@ fn the_supervisors_commands_act_on_the_cluster_that_synod_uses() {
 }
 
 #[test]
+fn a_local_cluster_that_is_stopped_or_down_is_explained() {
+    run("stopped", include_str!("shell/stopped.sh"));
+}
+
+#[test]
 fn a_change_without_effect_is_reported_as_such() {
     run("shell-effects", include_str!("shell/effects.sh"));
 }

@@ -197,7 +197,7 @@ async fn a_gateway_is_started_again_and_ends_with_its_supervisor() {
         children.find(|pid| supervisor.pids().values().all(|role| role != pid)).unwrap()
     };
     send(gateway_after("ready to serve").await, Signal::KILL);
-    let second = gateway_after("listens again").await;
+    let second = gateway_after("listening again").await;
     supervisor.signal(Signal::KILL);
     daemons.wait_for("the gateway to end", async |_| has_ended(second).then_some(())).await;
 }

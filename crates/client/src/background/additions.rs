@@ -181,7 +181,8 @@ impl Combiner {
                 match self.may_keep(lease, deadline).await {
                     Ok(true) => {}
                     Ok(false) => {
-                        warn!(key = ?self.key, "a counter loses its lease, which has another user's keys; after `synod admin upgrade`, counters keep such leases");
+                        warn!(key = ?self.key, "detached a counter from its lease, because the lease has another user's \
+                             keys and the cluster version is below 5");
                         denied_lease = Some(lease);
                     }
                     Err(error) => self.fail(before_id, &error, |_| !error.is_transient()),

@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
 }
 
 async fn run() -> Result<(), Box<dyn Error + Send + Sync>> {
-    let file = std::env::args().nth(1).ok_or("which cluster? Name its file")?;
+    let file = std::env::args().nth(1).ok_or("missing argument: the path of the cluster file")?;
     let cluster = Cluster::parse(&std::fs::read_to_string(file)?, &[])?;
     let client = Client::connect(cluster, Options { deadline: Duration::from_secs(60) });
     let keys: Vec<Bytes> = (0..KEYS).map(|n| format!("key-{:012}", n * STRIDE % KEYS).into()).collect();
@@ -36,7 +36,10 @@ async fn run() -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         let [call @ ("put" | "get"), at_once, rounds] = line.split(' ').collect::<Vec<_>>()[..] else {
-            return Err(format!("{line:?} isn't like `put 64 100` or `get 1 500`").into());
+            return Err(format!(
+                "invalid line {line:?}: expected a line such as `put 64 100` or `get 1 500`"
+            )
+            .into());
         };
         let at_once = at_once.parse()?;
         for _ in 0..rounds.parse::<u64>()? {
@@ -47,7 +50,7 @@ async fn run() -> Result<(), Box<dyn Error + Send + Sync>> {
             } else {
                 let mut gets: FuturesUnordered<_> = keys.map(|key| client.get(key)).collect();
                 while let Some(found) = gets.try_next().await? {
-                    found.value.ok_or("a key is missing: put all of them first")?;
+                    found.value.ok_or("a key to read doesn't exist\nhint: run a round of puts first")?;
                 }
             }
         }

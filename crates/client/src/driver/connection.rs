@@ -82,7 +82,9 @@ pub(super) async fn connect(
     if let Some(crowd) = crowd {
         turn = crowd.turn_to_dial(node).await;
         if turn.is_none() {
-            let why = DownReason::Other("too many clients of this process are dialing it".into());
+            let why = DownReason::Other(
+                "too many clients in this process are connecting to this member at once".into(),
+            );
             return drop(events.send((node, connection_id, Event::Down(why))).await);
         }
     }
@@ -201,7 +203,7 @@ async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events:
         };
 
         if events.send((node, connection_id, event)).await.is_err() {
-            return "the client is gone".into();
+            return "the client was dropped".into();
         }
     }
 }

@@ -228,7 +228,7 @@ impl<T> Session<T> {
             | ToClient::Formed { .. }
             | ToClient::Change { .. }
             | ToClient::Status { .. } => {
-                debug!(%from, "ignores a reply to a request that sessions never send")
+                debug!(%from, "ignored a reply to a kind of request that clients never send")
             }
         }
     }
@@ -236,7 +236,7 @@ impl<T> Session<T> {
     fn on_opened(&mut self, from: NodeId, opened: &Opened, now: Duration) {
         if !self.lifecycle.on_opened(opened, now) {
             // The session was requested twice, and both requests were answered.
-            return debug!(%from, "ignores a stale reply to the opening of a session");
+            return debug!(%from, "ignored a stale reply to a request for a new session");
         }
         if let Some(session) = opened.session {
             debug!(%session, learner = %from, "session opened");
@@ -261,7 +261,7 @@ impl<T> Session<T> {
     /// session complete with an unknown outcome, and the other writes move to a new session.
     pub(super) fn on_session_ended(&mut self, now: Duration) {
         let Some(session) = self.lifecycle.end() else { return };
-        debug!(%session, "session has ended");
+        debug!(%session, "the client's session has ended");
         self.router.invalidate_attachment();
 
         let cause = || self.lifecycle.open_failure().unwrap_or_else(|| self.router.failure());
@@ -277,7 +277,7 @@ impl<T> Session<T> {
         let Some(sent_at) = was_open.then_some(now).or_else(|| self.writes.on_refused(tag, reason)) else {
             // The client has stopped tracking the proposal, because its writes have completed or
             // their session has ended.
-            return trace!(%from, tag, "ignores a stale refusal of a proposal");
+            return trace!(%from, tag, "ignored a stale refusal of a proposal");
         };
 
         match reason {
@@ -290,7 +290,8 @@ impl<T> Session<T> {
                 self.resend_proposals(from, now);
             }
             ProposeRefusal::Malformed => {
-                warn!(%from, "says that a proposal is malformed: the versions differ, or this is a bug");
+                warn!(%from, "a member rejected a proposal as malformed, which indicates incompatible releases or \
+                     a bug");
                 self.router.on_not_leader(from, None, now, &mut self.random);
             }
         }
@@ -382,5 +383,5 @@ impl<T> Session<T> {
 
 /// Logs a reply whose write has already completed, or whose session has ended.
 fn ignore_stale_reply(from: NodeId, reply: &Reply) {
-    trace!(%from, session = %reply.session, sequence = reply.sequence, "ignores a stale reply to a write");
+    trace!(%from, session = %reply.session, sequence = reply.sequence, "ignored a stale reply to a write");
 }

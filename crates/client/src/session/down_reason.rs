@@ -4,7 +4,7 @@
 pub(crate) enum DownReason {
     /// The peer has no cluster ID yet. The client can't use it, because it could still join any
     /// cluster.
-    #[error("it knows no cluster yet")]
+    #[error("not part of a cluster yet")]
     NoCluster,
     /// Any other reason. The text is only used in logs and error messages.
     #[error("{0}")]

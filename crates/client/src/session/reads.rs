@@ -361,5 +361,5 @@ fn lower_to(earliest: &mut Option<Duration>, time: Duration) {
 
 /// The read has had its reply, or has expired.
 fn ignore_stale_reply(from: NodeId) {
-    tracing::trace!(%from, "ignores a stale reply to a read");
+    tracing::trace!(%from, "ignored a stale reply to a read");
 }

@@ -228,7 +228,7 @@ impl Router {
                     self.leader.on_silent_link(node);
                     failovers.push(self.mark_down(
                         node,
-                        DownReason::Other("it is connected, but doesn't answer".into()),
+                        DownReason::Other("connected, but not responding".into()),
                         now,
                         random,
                     ));
@@ -277,7 +277,7 @@ impl Router {
         let removed = self.learner.current().filter(|learner| !learners.contains(learner));
         let failover = removed.map(|learner| {
             self.hang_up(learner.into(), effects);
-            self.mark_down(learner.into(), DownReason::Other("it is no member any more".into()), now, random)
+            self.mark_down(learner.into(), DownReason::Other("removed from the cluster".into()), now, random)
         });
 
         self.learner.reconfigure(learners);
@@ -370,6 +370,7 @@ impl Router {
     /// timeouts among its commands.
     pub(super) fn on_proposal_timeout(&mut self, to: NodeId, timeouts: u32, now: Duration) {
         self.frugality.iter_mut().for_each(|it| it.on_failure(now));
+        self.leader.on_silence(to);
         if timeouts > 1 {
             self.leader.suspect(to, now);
         }
@@ -612,7 +613,7 @@ impl Router {
         if let Some((previous, winner)) =
             self.learner.current().zip(winner.filter(|it| self.links.is_up(*it)))
         {
-            tracing::debug!(from = %previous, to = %winner, "moves to a quicker learner");
+            tracing::debug!(from = %previous, to = %winner, "switched to a faster learner");
             self.hang_up(previous.into(), effects);
             self.learner.move_to(winner, now);
             failover = Some(Failover {

@@ -576,5 +576,5 @@ fn push_command(batch: &mut BatchBuilder, command: &Command<'_>, actor: Option<&
 /// Logs a reply that doesn't match the operation of its write. This should never happen, because a
 /// sequence number always identifies the same write.
 fn ignore_mismatched_reply(reply: &Reply) {
-    warn!(session = %reply.session, sequence = reply.sequence, outcome = ?reply.outcome, "S9: ignores a reply to another kind of call");
+    warn!(session = %reply.session, sequence = reply.sequence, outcome = ?reply.outcome, "ignored a reply that doesn't match the kind of its request (S9)");
 }

@@ -4,12 +4,14 @@
 //! mounted there in the meantime.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use synod_journal::Directory;
-use synod_journal::directory::LOCK;
+use synod_journal::directory::{LOCK, LockedFile};
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, retry_transient};
 use synod_protocol::transport::handshake::HandshakeRefusal;
 use synod_protocol::{ClusterVersion, NodeId};
@@ -41,6 +43,7 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
     let mut attempt = || {
         refuse_other_role(node, path)?;
         let version = cluster_version::read(path)?;
+        let previous_holder = fs::read(path.join(LOCK)).unwrap_or_default();
         let directory = Directory::open(path)?;
         let data = DataDir::adopt(node, path.join(LOCK))?;
 
@@ -54,7 +57,14 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
         let with_path = |ClassifiedError { meaning, text }| {
             ClassifiedError::new(meaning, format!("{}: {text}", path.display()))
         };
-        Ok((data, version, read(directory).map_err(|error| with_path(error.into()))?))
+        let recovered = read(directory).map_err(|error| with_path(error.into()));
+
+        // The directory may be another member's, whose name must stay in the lock file.
+        if recovered.is_err() {
+            // The file's content is only for messages, so the first error is the one to report.
+            let _ = restore_lock_file(path, &previous_holder);
+        }
+        Ok((data, version, recovered?))
     };
 
     let classify = |failure: &ClassifiedError| {
@@ -78,6 +88,14 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
         cluster_version::mark(path, None);
     }
     Ok((data, version, recovered))
+}
+
+/// Puts `content` back into a directory's lock file, unless another process has locked it since.
+fn restore_lock_file(directory: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = LockedFile(File::options().write(true).open(directory.join(LOCK))?);
+    file.0.try_lock()?;
+    file.0.write_all(content)?;
+    file.0.set_len(content.len() as u64)
 }
 
 /// Called when standard input closes under `--lifeline`. Exits if a role is waiting for its disk.

@@ -12,6 +12,7 @@ use synod_protocol::role::Delay;
 use synod_protocol::transport::LINGER;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{AcceptorId, Ballot, Rosters, Slot};
+use tracing::debug;
 
 use super::phase1::{Phase1Step, Promises};
 use crate::timer::{Out, Timer};
@@ -150,6 +151,7 @@ impl Phase1 {
     }
 
     pub(crate) fn send_prepare(&self, to: AcceptorId, after: Slot, effects: &mut Out) {
+        debug!(ballot = %self.ballot, after_slot = %after, %to, "prepare: asking an acceptor for a promise");
         effects.send(to, self.promises.prepare(after));
     }
 
@@ -161,6 +163,7 @@ impl Phase1 {
 
     /// Handles a chunk of a promise for this ballot. Repeated and reordered chunks are harmless.
     pub fn on_promise(&mut self, from: AcceptorId, promise: Promise) -> Phase1Step {
+        debug!(ballot = %promise.ballot, %from, votes = promise.votes.len(), "promise: received an acceptor's promise");
         if !self.excluded.contains(&from) {
             return self.promises.on_promise(from, promise, &mut self.rosters);
         }

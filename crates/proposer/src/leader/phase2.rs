@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use synod_protocol::message::{Accept, Accepted};
 use synod_protocol::value::Entry;
 use synod_protocol::{Ballot, Rosters, Slot, Value, Voter};
+use tracing::debug;
 
 use crate::election::safe_value::Inheritance;
 
@@ -84,6 +85,7 @@ impl Phase2 {
         let proposal = Proposal { value: value.clone(), voters: Vec::with_capacity(4) };
         let old = self.in_flight.insert(slot, proposal);
         assert!(old.is_none(), "S1: slot {slot} proposed twice in one ballot");
+        debug!(ballot = %self.ballot, %slot, "accept: proposing a value to the acceptors");
         Entry { slot, value }
     }
 
@@ -105,10 +107,11 @@ impl Phase2 {
         }
 
         for range in accepted.slots.iter().filter(|range| range.first <= range.last) {
-            for (_, proposal) in self.in_flight.range_mut(range.first..=range.last) {
+            for (slot, proposal) in self.in_flight.range_mut(range.first..=range.last) {
                 // A duplicated reply must not count twice.
                 if !proposal.voters.contains(&voter) {
                     proposal.voters.push(voter);
+                    debug!(ballot = %self.ballot, %slot, from = %voter.0, "accepted: received a vote");
                 }
             }
         }
@@ -123,6 +126,7 @@ impl Phase2 {
         {
             let (slot, Proposal { value, .. }) = lowest.remove_entry();
             self.chosen = slot;
+            debug!(ballot = %self.ballot, %slot, "chosen: a quorum has voted for the value");
             on_chosen(&value);
             self.chosen_values.insert(slot, value);
         }

@@ -26,7 +26,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug, Subcommand)]
 #[non_exhaustive]
 pub enum ControlCommand {
-    /// Beside up or chaos: list each process with its pid, state, restarts and log
+    /// List each process of a running cluster with its pid, state, restarts and log file
     #[command(alias = "status")]
     Ps(Ps),
     /// Stop the cluster and its supervisor, and keep the data
@@ -47,9 +47,10 @@ pub enum ControlCommand {
     /// Partition the network between these processes and the rest, until `heal`. Needs `up
     /// --relays`
     ///
-    /// Cuts add up. Clients and gateways reach every side, unless `exec` places them on one.
+    /// Partitions accumulate. Clients and gateways reach every side, unless `exec` places them on
+    /// one.
     Cut(Processes),
-    /// End all cuts
+    /// Heal all network partitions
     Heal(WhichSupervisor),
     /// Run a client on one side of a partition, as in `exec a1 synod put greeting hello`
     ///
@@ -71,7 +72,7 @@ pub struct DataFault {
     /// An acceptor or learner, such as a2 or l1
     #[arg(value_name = "PROCESS")]
     name: String,
-    /// Do it even if the cluster may be unable to recover the data
+    /// Proceed even if the cluster may be unable to recover the data
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -117,7 +118,7 @@ enum Format {
 pub struct Exec {
     #[command(flatten)]
     supervisor: WhichSupervisor,
-    /// A process on that side, such as a1
+    /// A process on the client's side of the partition, such as a1
     #[arg(value_name = "PROCESS")]
     beside: String,
     /// The command and its arguments
@@ -171,7 +172,11 @@ async fn down(supervisor: &WhichSupervisor) -> Result<()> {
 
     let deadline = Instant::now() + EXIT_TIMEOUT;
     while process.is_some_and(|process| process.is_alive()) {
-        ensure!(Instant::now() < deadline, "{cluster} is still stopping after {EXIT_TIMEOUT:?}; see `logs`");
+        ensure!(
+            Instant::now() < deadline,
+            "{cluster} is still stopping after {EXIT_TIMEOUT:?}\n\
+             hint: `synod-supervisor logs` shows what its processes are doing"
+        );
         sleep(EXIT_POLL_INTERVAL).await;
     }
     println!("{cluster} is {}; its data is kept", if process.is_some() { "stopped" } else { "stopping" });

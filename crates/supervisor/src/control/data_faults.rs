@@ -110,7 +110,9 @@ impl Corruptions {
                 serves(status) && scrub.unrepaired.is_empty() && !self.is_undetected(*node, scrub);
             (*node != victim && is_intact).then_some(status)
         });
-        let advice = "nothing was done; start or repair the others (`synod status`, `synod admin scrub`), or add --force";
+        let advice = "nothing was done\n\
+             hint: start or repair the other members first (see `synod status` and `synod admin scrub`), \
+             or add --force";
 
         // If the victim is an acceptor, the intact acceptors must still form a quorum for both
         // phases.
@@ -119,7 +121,8 @@ impl Corruptions {
             let voters = intact.filter(|status| matches!(status, Status::Acceptor(_))).count();
             ensure!(
                 voters >= needed,
-                "without {victim}, the acceptors that vote and have intact data are no quorum ({voters} of {needed} needed); {advice}"
+                "without {victim}, too few voting acceptors would have intact data for a quorum \
+                 ({voters} of {needed} needed); {advice}"
             );
             return Ok(());
         }
@@ -162,16 +165,18 @@ impl Corruptions {
 
         let outlook = match (is_down, node) {
             (false, _) => format!(
-                "when its next scrub finds that, {node} {repair}\n  to scrub now: synod admin scrub {node}"
+                "when the next scrub finds the corruption, {node} {repair}\n  to scrub now: synod admin \
+                 scrub {node}"
             ),
             (true, NodeId::Acceptor(_)) => format!(
                 "{node} is down, and will refuse to start with a corrupt journal\n  to give it an empty disk: synod-supervisor wipe {node}"
             ),
             (true, _) => format!(
-                "{node} is down; when its start or a scrub finds that, it fetches the keys again\n  to start it: synod-supervisor start {node}"
+                "{node} is down, and will fetch the keys again when its startup or a scrub finds the \
+                 corruption\n  to start it: synod-supervisor start {node}"
             ),
         };
-        Ok(format!("\n  one bit is flipped at offset {offset} of {}\n  {outlook}", path.display()))
+        Ok(format!("\n  flipped one bit at offset {offset} of {}\n  {outlook}", path.display()))
     }
 }
 
@@ -203,7 +208,7 @@ impl Target {
             }
             ensure!(
                 Instant::now() < deadline,
-                "{node} has no data on disk yet; nothing was done; put a key, and try again"
+                "{node} has no data on disk yet; nothing was done\nhint: put a key, and try again"
             );
             sleep(FILE_POLL_INTERVAL).await;
         }
@@ -212,8 +217,8 @@ impl Target {
     fn find(directory: &Path) -> Option<Target> {
         // For an acceptor, use the newest segment. Older ones may only be waiting to be recycled.
         if let Some((_, path)) = numbered_entries(directory, "segment-").pop_last() {
-            let repair =
-                "keeps voting, and has log truncation drop that segment; it can't restart until then";
+            let repair = "keeps voting until log truncation removes the corrupt segment, and can't restart before \
+                 that";
             return Some(Target { path, offset: SEGMENT_OFFSET, repair });
         }
 

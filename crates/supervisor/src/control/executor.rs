@@ -171,7 +171,8 @@ impl<'a> Executor<'a> {
             _ => {
                 ensure!(
                     is_formed_within(FORMATION_TIMEOUT).await,
-                    "the cluster isn't formed yet; nothing was done; see `ps` and `logs`"
+                    "the cluster isn't formed yet; nothing was done\n\
+                     hint: check its progress with `synod-supervisor ps` and `synod-supervisor logs`"
                 );
                 Some(self.fault_lock.lock().await)
             }
@@ -196,7 +197,7 @@ impl<'a> Executor<'a> {
     /// as the member `name`. Returns the path of the cluster file.
     async fn place(&self, name: &str, sender: Option<ProcessStat>) -> Result<String> {
         let [node] = self.resolve(&[name.into()]).await?[..] else {
-            bail!("name one process; nothing was done")
+            bail!("`exec` needs the name of exactly one process; nothing was done")
         };
         let sender = sender.context("the supervisor can't see this process in /proc; nothing was done")?;
         self.guests.place(sender, node);
@@ -313,11 +314,15 @@ impl<'a> Executor<'a> {
             let node = match name {
                 "leader" => self.leader().await?,
                 "gateway" => {
-                    bail!("a gateway is a client of the cluster, and takes no faults; nothing was done")
+                    bail!(
+                        "faults can't be injected into a gateway, only into acceptors, proposers and \
+                         learners; nothing was done"
+                    )
                 }
                 _ => known().find(|node| node.to_string() == name).with_context(|| {
                     format!(
-                        "no process is called {name:?}; nothing was done; there are `all`, `leader`, {}",
+                        "no process is called {name:?}; nothing was done\n\
+                         hint: the valid names are `all`, `leader`, {}",
                         names(&own)
                     )
                 })?,
@@ -326,7 +331,7 @@ impl<'a> Executor<'a> {
             nodes.insert(node);
         }
 
-        ensure!(!nodes.is_empty(), "no process is named; nothing was done");
+        ensure!(!nodes.is_empty(), "no process name was given; nothing was done");
         Ok(nodes.into_iter().collect())
     }
 
@@ -335,7 +340,10 @@ impl<'a> Executor<'a> {
     async fn resolve_victim(&self, victim: &Victim) -> Result<NodeId> {
         let nodes = self.resolve(std::slice::from_ref(&victim.name)).await?;
         let [node @ (NodeId::Acceptor(_) | NodeId::Learner(_))] = nodes[..] else {
-            bail!("name one acceptor or learner, since only they have data; nothing was done")
+            bail!(
+                "this command needs exactly one acceptor or learner, because only those store data; \
+                 nothing was done"
+            )
         };
 
         if !victim.is_forced {
@@ -353,7 +361,7 @@ impl<'a> Executor<'a> {
         let directory = self.local.data_dir_of(node);
         if directory.exists() {
             std::fs::remove_dir_all(&directory)
-                .with_context(|| format!("{node} is killed, but {} can't be deleted", directory.display()))?;
+                .with_context(|| format!("killed {node}, but cannot delete {}", directory.display()))?;
         }
         self.start(&[node]).await?;
 
@@ -377,7 +385,10 @@ impl<'a> Executor<'a> {
         match (LocalCluster { cluster, ..self.local.clone() }).wait_for_leader(ELECTION_TIMEOUT).await {
             Ok((leader, _)) => Ok(leader.into()),
             Err(_) => {
-                bail!("no proposer leads; nothing was done; {}", Tolerance::of(&self.supervisor.state()))
+                bail!(
+                    "the cluster has no leader, so nothing was done ({})",
+                    Tolerance::of(&self.supervisor.state())
+                )
             }
         }
     }
@@ -390,7 +401,7 @@ impl<'a> Executor<'a> {
     }
 
     async fn start(&self, nodes: &[NodeId]) -> Result<String> {
-        self.refuse_if_any(nodes, is_paused, "paused; nothing was done; use `resume` or `restart`")?;
+        self.refuse_if_any(nodes, is_paused, "paused; nothing was done\nhint: use `resume` or `restart`")?;
         let done = self.describe(nodes, |state, node| !state.fleet.is_up(node), "started", "up already");
 
         self.hold(nodes, None);
@@ -405,11 +416,11 @@ impl<'a> Executor<'a> {
     fn caveats(&self, nodes: &[NodeId]) -> String {
         let state = self.supervisor.state();
         let caveat = |node: &NodeId| match state.statuses.get(node) {
-            _ if !state.is_supervised(*node) => {
-                Some(format!(", but {node} is no member, and exits if it was removed"))
-            }
+            _ if !state.is_supervised(*node) => Some(format!(
+                ", but {node} is not a member, and will exit if it was removed from the cluster"
+            )),
             Some(status @ Status::Acceptor(_)) if !serves(status) => {
-                Some(format!(", but {node} has no vote (see `synod status`)"))
+                Some(format!(", but {node} can't vote (see `synod status`)"))
             }
             Some(_) | None => None,
         };
@@ -423,7 +434,7 @@ impl<'a> Executor<'a> {
     }
 
     async fn pause(&self, nodes: &[NodeId]) -> Result<String> {
-        self.refuse_if_any(nodes, stays_down, "down; nothing was done; use `start`")?;
+        self.refuse_if_any(nodes, stays_down, "down; nothing was done\nhint: use `start`")?;
         // Only a running process can be paused, and `chaos` may have just killed one of `nodes`. So
         // restart any that are down.
         Kill::new(self.supervisor, nodes.to_vec()).end().await;
@@ -437,7 +448,7 @@ impl<'a> Executor<'a> {
     }
 
     async fn resume(&self, nodes: &[NodeId]) -> Result<String> {
-        self.refuse_if_any(nodes, stays_down, "down; nothing was done; use `start`")?;
+        self.refuse_if_any(nodes, stays_down, "down; nothing was done\nhint: use `start`")?;
         let done = self.describe(nodes, is_paused, "resumed", "not paused");
 
         self.hold(nodes, None);
@@ -449,18 +460,21 @@ impl<'a> Executor<'a> {
     fn cut(&self, nodes: &[NodeId]) -> Result<String> {
         ensure!(
             self.has_relays,
-            "a cut needs relays; nothing was done; run `down`, and start it again with --relays, which keeps the data"
+            "`cut` needs a supervisor that was started with --relays; nothing was done\n\
+             hint: run `synod-supervisor down`, which keeps the data, and start the cluster again with \
+             --relays"
         );
         let members = Vec::from_iter(self.supervisor.state().members().nodes().map(|(node, _)| node));
         self.refuse_if_any(
             &members,
             |state, node| !state.is_supervised(node),
-            "not behind a relay, and would bridge the cut; nothing was done; start the supervisor with the file that `synod \
-             admin members --toml` prints",
+            "not behind a relay, and would bridge the partition; nothing was done\n\
+             hint: restart the supervisor with the cluster file that `synod admin members --toml` prints",
         )?;
         ensure!(
             members.iter().any(|node| !nodes.contains(node)),
-            "these are all members, so there is no other side; nothing was done"
+            "cannot partition all members from the rest, because none would be on the other side; \
+             nothing was done"
         );
 
         let before = self.sides();
@@ -523,7 +537,11 @@ impl<'a> Executor<'a> {
                 None => nodes.iter().all(|node| is_done(state, *node)).then_some(Ok(())),
             });
         timeout(PROCESS_TIMEOUT, outcome).await.unwrap_or_else(|_| {
-            bail!("waited {PROCESS_TIMEOUT:?} for {}; `ps` shows the state and the log", names(nodes))
+            bail!(
+                "timed out after {PROCESS_TIMEOUT:?} while waiting for {}\n\
+                 hint: `synod-supervisor ps` shows the state and the log file of each process",
+                names(nodes)
+            )
         })
     }
 }

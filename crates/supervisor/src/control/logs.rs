@@ -1,7 +1,7 @@
 //! The `logs` command, which prints the daemons' log files merged by timestamp (a k-way merge). It
 //! holds one line of each file in memory, and needs no running supervisor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek};
 use std::os::unix::fs::MetadataExt;
@@ -31,6 +31,9 @@ pub struct Logs {
     /// Keep printing new lines until the supervisor stops
     #[arg(long, short)]
     follow: bool,
+    /// Print only the last N of the existing lines
+    #[arg(long, short = 'n', value_name = "N")]
+    tail: Option<usize>,
     #[command(flatten)]
     supervisor: WhichSupervisor,
 }
@@ -40,7 +43,7 @@ impl Logs {
         let (directory, supervisor) = match self.supervisor.find().await? {
             Lookup::Running { data_dir, stream } => (data_dir.join("logs"), peer_process(&stream)),
             Lookup::Absent { data_dirs, message } => match &data_dirs[..] {
-                [] => bail!("found no logs (--data-dir names those of a stopped cluster), and {message}"),
+                [] => bail!("found no logs (for a stopped cluster, pass its --data-dir), and {message}"),
                 [data_dir] => {
                     // Print which directory is used. The user may have just stopped some other
                     // cluster, and expect that cluster's logs.
@@ -48,7 +51,9 @@ impl Logs {
                     eprintln!("showing the logs of a stopped cluster, from {}", directory.display());
                     (directory, None)
                 }
-                several => bail!("several directories have logs; name one with --data-dir: {several:?}"),
+                several => {
+                    bail!("several directories have logs: {several:?}\nhint: choose one with --data-dir")
+                }
             },
         };
 
@@ -56,7 +61,11 @@ impl Logs {
         let known = Vec::from_iter(log_files(&directory).into_keys());
         ensure!(self.follow || !known.is_empty(), "there are no logs in {}", directory.display());
         if let Some(name) = self.names.iter().find(|name| *name != "all" && !known.contains(name)) {
-            bail!("there is no log of {name:?} in {}; there are: {}", directory.display(), known.join(", "));
+            bail!(
+                "there is no log of {name:?} in {}\nhint: the available logs are {}",
+                directory.display(),
+                known.join(", ")
+            );
         }
 
         let mut readers = BTreeMap::new();
@@ -67,7 +76,16 @@ impl Logs {
             self.open_new_files(&directory, &mut readers)?;
 
             let width = readers.keys().map(String::len).max().unwrap_or(0);
-            merge(&mut readers, is_last, |name, line| println!("{name:<width$} | {}", printable(line)))?;
+            let print = |name: &str, line: &str| println!("{name:<width$} | {}", printable(line));
+            // Only the first pass is shortened. Later ones print the new lines of `--follow`.
+            match self.tail.take() {
+                Some(count) => {
+                    last_lines(&mut readers, is_last, count)?
+                        .iter()
+                        .for_each(|(name, line)| print(name, line));
+                }
+                None => merge(&mut readers, is_last, print)?,
+            }
             if is_last {
                 return Ok(());
             }
@@ -106,7 +124,7 @@ fn log_files(directory: &Path) -> BTreeMap<String, PathBuf> {
 fn merge(
     readers: &mut BTreeMap<String, LogReader>,
     is_last: bool,
-    print: impl Fn(&str, &str),
+    mut print: impl FnMut(&str, &str),
 ) -> io::Result<()> {
     readers.values_mut().try_for_each(LogReader::read_line)?;
     let has_line = |reader: &LogReader| reader.line.last().is_some_and(|last| is_last || *last == b'\n');
@@ -120,6 +138,22 @@ fn merge(
         oldest.line.clear();
         oldest.read_line()?;
     }
+}
+
+/// The last `count` lines that [`merge`] would print, each with the name of its log.
+fn last_lines(
+    readers: &mut BTreeMap<String, LogReader>,
+    is_last: bool,
+    count: usize,
+) -> io::Result<VecDeque<(String, String)>> {
+    let mut lines = VecDeque::new();
+    merge(readers, is_last, |name, line| {
+        lines.push_back((name.into(), line.into()));
+        if lines.len() > count {
+            lines.pop_front();
+        }
+    })?;
+    Ok(lines)
 }
 
 struct LogReader {

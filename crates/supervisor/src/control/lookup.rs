@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
-use synod_console::{ClusterSource, cluster, local_cluster};
+use synod_console::{ClusterSource, cluster, local_cluster, stopped_cluster};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep};
 
@@ -168,17 +168,20 @@ impl WhichSupervisor {
             |other: &Registration| format!("\n  {}   (cluster {:?})", Candidate::of(other), other.name);
         let others = String::from_iter(Registration::all().iter().map(line));
         let advice = if others.is_empty() {
-            "`up` or `chaos` starts one"
+            "start one with `synod-supervisor up`"
         } else {
-            "to use another one, add its flags:"
+            "to control one of the running supervisors, add its flags:"
         };
 
         if let Some(ClusterSource::File(file)) = source
             && let Err(error) = cluster::read(file, &[])
         {
-            bail!("{error}{}{others}", if others.is_empty() { "" } else { "; these supervisors run:" });
+            bail!(
+                "{error}{}{others}",
+                if others.is_empty() { "" } else { "\nthese supervisors are running:" }
+            );
         }
-        Ok(format!("no supervisor runs {place}; nothing was done; {advice}{others}"))
+        Ok(format!("no supervisor is running {place}; nothing was done\nhint: {advice}{others}"))
     }
 }
 
@@ -192,7 +195,11 @@ fn supervisors_of<'a>(source: &ClusterSource, all: &'a [Registration]) -> Vec<&'
         ClusterSource::File(file) => file,
     };
 
-    if let Ok((cluster, _)) = cluster::read(file, &[]) {
+    // If the file is that of a stopped local cluster, a supervisor with the same name and addresses
+    // runs another cluster.
+    if stopped_cluster::stopped_directory_of(file).is_none()
+        && let Ok((cluster, _)) = cluster::read(file, &[])
+    {
         let reached = select(&|it| {
             it.name == cluster.name && cluster.nodes().any(|(_, address)| it.has_address(address))
         });
@@ -221,11 +228,15 @@ async fn connect_to_one(candidates: &BTreeSet<Candidate>) -> Result<Option<Looku
 
     if running.len() > 1 {
         let flags = running.iter().map(|(candidate, _)| format!("\n  {candidate}"));
-        bail!("several supervisors run; nothing was done; name one:{}", String::from_iter(flags));
+        bail!(
+            "several supervisors are running; nothing was done\nhint: choose one by adding its flags:{}",
+            String::from_iter(flags)
+        );
     }
     match (running.pop(), refusal) {
         (None, Some((path, error))) => bail!(
-            "cannot use {}: {error}; nothing was done; only the user who started a supervisor can command it",
+            "cannot connect to {}: {error}; nothing was done\n\
+             hint: run this as the user who started the supervisor",
             path.display()
         ),
         (found, _) => Ok(found.map(|(it, stream)| Lookup::Running { data_dir: it.data_dir.clone(), stream })),

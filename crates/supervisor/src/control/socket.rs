@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,6 +29,10 @@ const MAX_REQUEST_BYTES: u64 = 64 << 10;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Pause after a failed accept, for instance when this process has no more file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How often a supervisor must be found suspended before a command gives up.
+const SUSPENSION_CHECKS: u32 = 10;
+/// Time between two such checks.
+const SUSPENSION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The location of a control socket.
 #[derive(Clone, Debug)]
@@ -144,9 +148,10 @@ async fn answer(mut stream: UnixStream, executor: &Executor<'_>) -> io::Result<(
         Ok(request) => {
             executor.execute(request, peer_process(&stream)).await.map_err(|error| format!("{error:#}"))
         }
-        Err(error) => {
-            Err(format!("the running supervisor doesn't know this request ({error}); nothing was done"))
-        }
+        Err(error) => Err(format!(
+            "the running supervisor doesn't support this command ({error}); nothing was done\n\
+                 hint: restart the supervisor with this release"
+        )),
     };
     stream.write_all(&serde_json::to_vec(&reply)?).await
 }
@@ -159,6 +164,17 @@ pub(super) fn peer_process(stream: &UnixStream) -> Option<ProcessStat> {
 
 /// Sends a request, waits until the supervisor has executed it, and returns the reply.
 pub(super) async fn send_request(mut stream: UnixStream, request: &Request) -> Result<String> {
+    // The kernel accepts connections for a suspended process. The request would wait in the socket,
+    // and surprise the user when the supervisor continues.
+    if let Some(ProcessStat { pid, .. }) = peer_process(&stream)
+        && stays_suspended(pid).await
+    {
+        bail!(
+            "the supervisor (pid {pid}) is suspended, for example by Ctrl-Z; nothing was done\n\
+             hint: resume it with `fg` or `bg` in its terminal, or with `kill -CONT {pid}`"
+        );
+    }
+
     let exchange = async {
         stream.write_all(&serde_json::to_vec(request)?).await?;
         stream.shutdown().await?;
@@ -166,9 +182,23 @@ pub(super) async fn send_request(mut stream: UnixStream, request: &Request) -> R
         stream.read_to_end(&mut bytes).await?;
         anyhow::Ok(serde_json::from_slice::<Reply>(&bytes)?)
     };
-    let reply = timeout(REPLY_TIMEOUT, exchange).await;
-    let reply = reply.context("the supervisor doesn't answer, and may still do it; is it suspended?")?;
-    reply
-        .context("the supervisor has stopped before it answered; see its output")?
-        .map_err(|why| anyhow!(why))
+    let Ok(reply) = timeout(REPLY_TIMEOUT, exchange).await else {
+        bail!(
+            "the supervisor didn't reply within {REPLY_TIMEOUT:?}, and may still execute the command\n\
+             hint: check its output, and that it isn't suspended"
+        );
+    };
+    reply.context("the supervisor exited before it replied")?.map_err(|why| anyhow!(why))
+}
+
+/// Whether a process is suspended at several consecutive checks. One check isn't enough, because a
+/// tracer such as strace suspends a process for a moment at each system call.
+async fn stays_suspended(pid: u32) -> bool {
+    for _ in 0..SUSPENSION_CHECKS {
+        if !ProcessStat::read(pid).is_some_and(|process| process.is_stopped) {
+            return false;
+        }
+        sleep(SUSPENSION_CHECK_INTERVAL).await;
+    }
+    true
 }

@@ -36,8 +36,9 @@ pub struct ChaosConfig {
 pub enum ChaosError {
     /// No process could ever be killed.
     #[error(
-        "chaos can kill nothing: the cluster can't lose a process of any chosen role ({kinds}) and go on; nothing was started; choose other \
-         --roles, use a larger cluster, or add --beyond-quorum"
+        "chaos has nothing to kill: the cluster can't tolerate the loss of any process of the chosen \
+         roles ({kinds}); nothing was started\n\
+         hint: choose other --roles, use a larger cluster, or add --beyond-quorum"
     )]
     Nothing {
         /// The roles that were chosen.
@@ -45,8 +46,9 @@ pub enum ChaosError {
     },
     /// `at_once` exceeds the number of failures that the cluster can tolerate.
     #[error(
-        "--at-once {at_once} is more than the {most} that this cluster's quorums survive; nothing was started; use {most} or \
-         less, or add --beyond-quorum if the cluster may stop serving"
+        "--at-once {at_once} is more than the {most} failures that this cluster tolerates; nothing was \
+         started\n\
+         hint: use {most} or less, or add --beyond-quorum to allow outages"
     )]
     TooMany {
         /// The requested number.

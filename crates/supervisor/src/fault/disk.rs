@@ -29,7 +29,7 @@ impl Disks {
     fn set(&self, faults: &str) {
         for node in &self.nodes {
             if let Err(error) = self.local.set_disk_faults(*node, faults) {
-                tracing::error!(%node, %error, "the disk fault wasn't set");
+                tracing::error!(%node, %error, "failed to inject a disk fault");
             }
         }
     }

@@ -190,7 +190,7 @@ fn pick(chaos: &mut Chaos, state: &ClusterState) -> Option<(NodeId, u64)> {
     let at_once = chaos.at_once();
     chaos.follow(&members, |node| state.is_supervised(node));
     if chaos.at_once() != at_once {
-        println!("chaos: with these members, at most {} down at once", chaos.at_once());
+        println!("chaos: the membership has changed; at most {} down at once", chaos.at_once());
     }
 
     let tolerance = Tolerance::of(state);

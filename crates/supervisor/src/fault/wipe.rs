@@ -38,7 +38,7 @@ impl Disk {
     async fn wipe(&self) {
         self.supervisor.kill(self.node).await;
         if let Err(error) = std::fs::remove_dir_all(&self.directory) {
-            tracing::error!(node = %self.node, %error, "its directory can't be removed");
+            tracing::error!(node = %self.node, %error, "failed to remove the data directory of a wiped process");
         }
     }
 
@@ -73,7 +73,7 @@ impl WipeAcceptor {
 
 impl fmt::Display for WipeAcceptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} loses its disk, and is let in with an empty one", self.acceptor)
+        write!(f, "{} loses its disk, and rejoins with an empty one", self.acceptor)
     }
 }
 
@@ -93,7 +93,7 @@ impl Fault for WipeAcceptor {
             match replaced {
                 Ok(_) => self.disk.wait_until_caught_up().await,
                 // The acceptor doesn't vote, so not every process serves. That fails the run.
-                Err(error) => tracing::error!(%error, "the wiped acceptor wasn't admitted"),
+                Err(error) => tracing::error!(%error, "failed to admit the wiped acceptor to the cluster"),
             }
         }
         .boxed_local()

@@ -32,7 +32,7 @@ impl LocalCluster {
         let cluster_file = write_cluster_file(text, &data_dir)?;
         let local = LocalCluster { cluster, cluster_file, bin_dir, data_dir, only: None };
         let logs = local.log_dir();
-        fs::create_dir_all(&logs).with_context(|| format!("cannot make {}", logs.display()))?;
+        fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
         Ok(local)
     }
 
@@ -120,7 +120,10 @@ impl LocalCluster {
     }
 
     fn timeout_message(&self, what: &str, timeout: Duration) -> String {
-        format!("waited {timeout:?} for {what}; logs are in {}", self.log_dir().display())
+        format!(
+            "timed out after {timeout:?} while waiting for {what}; logs are in {}",
+            self.log_dir().display()
+        )
     }
 }
 

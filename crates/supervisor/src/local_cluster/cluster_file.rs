@@ -77,7 +77,7 @@ pub(crate) fn copy_on_free_ports(
         *ports = Ports::default();
         let free = ports.claim(addresses.len())?;
         println!(
-            "{taken} addresses of {} are taken: ports from {} on are used instead",
+            "{taken} addresses of {} are in use, so this cluster uses ports from {} upwards instead",
             original.display(),
             free.start
         );
@@ -102,7 +102,7 @@ fn replace_addresses<'a>(text: &str, pairs: impl Iterator<Item = (&'a str, Strin
 
 /// Atomically writes `text` as the cluster file in `data_dir`, and returns the file's path.
 pub(crate) fn write_cluster_file(text: &str, data_dir: &Path) -> Result<PathBuf> {
-    std::fs::create_dir_all(data_dir).with_context(|| format!("cannot make {}", data_dir.display()))?;
+    std::fs::create_dir_all(data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;
     let file = data_dir.join(local_cluster::FILE);
     replace(&file, text.as_bytes(), Readers::All)
         .with_context(|| format!("cannot write {}", file.display()))?;

@@ -37,7 +37,7 @@ impl Ports {
     /// If no such range is found.
     pub fn claim(&mut self, count: usize) -> Result<Range<u16>> {
         let count = u16::try_from(count).ok().filter(|count| *count < PORT_RANGE.end - PORT_RANGE.start);
-        let count = count.context("more processes than ports")?;
+        let count = count.context("the cluster has more processes than there are ports to allocate")?;
 
         let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
         for _ in 0..MAX_ATTEMPTS {
@@ -52,7 +52,10 @@ impl Ports {
                 return Ok(ports);
             }
         }
-        bail!("found no {count} free ports in a row; nothing was started; stop programs that use them")
+        bail!(
+            "cannot find {count} consecutive free ports; nothing was started\n\
+             hint: stop other local clusters or programs that use many ports"
+        )
     }
 
     /// Claims `count` free ports, and returns their addresses.

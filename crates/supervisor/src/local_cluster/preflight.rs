@@ -25,8 +25,9 @@ pub enum LayoutError {
     Cluster(#[from] ClusterFileError),
     /// The cluster file has addresses of other hosts.
     #[error(
-        "cluster file {}: {nodes} not on this host; nothing was started; on several hosts, `synod-supervisor up --only ID` starts the \
-         processes of one; their connections must be encrypted: `synod admin certificates` makes what that needs",
+        "cluster file {}: {nodes} not on this host; nothing was started\n\
+         hint: for a cluster on several hosts, create certificates with `synod admin certificates`, and \
+         run `synod-supervisor up --only ID` on each host",
         path.display()
     )]
     Remote {
@@ -37,7 +38,8 @@ pub enum LayoutError {
     },
     /// Executables are missing.
     #[error(
-        "{missing} not in {}; nothing was started; build with scripts/supervisor.sh (or cargo build --release), or name their \
+        "{missing} not in {}; nothing was started\n\
+         hint: build the daemons with `scripts/supervisor.sh` or `cargo build --release`, or pass their \
          directory with --bin-dir", bin_dir.display()
     )]
     Binaries {
@@ -48,8 +50,10 @@ pub enum LayoutError {
     },
     /// Other processes use the cluster's ports.
     #[error(
-        "addresses of cluster file {} can't be listened on:\n{taken}nothing was started; if that is an earlier cluster, stop its supervisor \
-         (`synod-supervisor down`); `ss -ltnp` names the process behind a port; or copy the cluster file and give it other ports (--cluster)",
+        "cannot listen on these addresses of cluster file {}:\n{taken}nothing was started\n\
+         hint: stop the program that uses the port (`ss -ltnp` shows it, and `synod-supervisor ps` finds \
+         a running cluster), or change the port in that file and run this command again, which keeps the \
+         data",
         path.display()
     )]
     Ports {
@@ -59,7 +63,8 @@ pub enum LayoutError {
         taken: String,
     },
     /// The data directory can't be created.
-    #[error("data directory {}: {error}; nothing was started; make it writable, or name another with --data-dir", path.display())]
+    #[error("cannot create the data directory {}: {error}; nothing was started\n\
+         hint: make it writable, or choose another with --data-dir", path.display())]
     Data {
         /// The directory.
         path: PathBuf,

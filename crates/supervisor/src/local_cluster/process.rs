@@ -191,6 +191,6 @@ async fn watch(
 fn send(child: &Child, signal: Signal) {
     let pid = child.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
     if let Some(Err(error)) = pid.map(|pid| kill_process(pid, signal)) {
-        tracing::debug!(%error, "a signal was not delivered: the process had ended");
+        tracing::debug!(%error, "failed to signal a process, because it had already exited");
     }
 }

@@ -26,7 +26,7 @@ impl Servers {
     pub(crate) fn prepare(local: &LocalCluster, ids: &[u16]) -> Result<Servers> {
         ensure!(
             ids.is_empty() || local.bin_dir.join(SERVER_PROGRAM).is_file(),
-            "{SERVER_PROGRAM} is not in {}; build it, or name its directory with --bin-dir",
+            "{SERVER_PROGRAM} is not in {}\nhint: build it, or pass its directory with --bin-dir",
             local.bin_dir.display()
         );
 

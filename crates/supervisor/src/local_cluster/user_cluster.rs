@@ -33,15 +33,20 @@ impl UserCluster {
     /// # Errors
     /// If the cluster is already running, or its directory can't be written.
     pub fn open(directory: Option<PathBuf>, is_dev: bool) -> Result<UserCluster> {
-        let advice = "nothing was started; name another directory with --data-dir";
+        let advice = "nothing was started\nhint: choose a directory with --data-dir";
         let directory = directory.or_else(|| local_cluster::directory(is_dev));
-        let directory = directory.with_context(|| format!("this user has no home directory; {advice}"))?;
+        let directory = directory
+            .with_context(|| format!("this user has no home directory for the cluster's data; {advice}"))?;
 
         let shown = directory.display();
         let claim =
-            local_cluster::claim(&directory).with_context(|| format!("cannot make {shown}; {advice}"))?;
+            local_cluster::claim(&directory).with_context(|| format!("cannot create {shown}; {advice}"))?;
         let claim = claim.with_context(|| {
-            format!("the cluster in {shown} runs already; {advice} for a second one, or stop it with `down`")
+            format!(
+                "the cluster in {shown} is already running; nothing was started\n\
+                 hint: stop it with `synod-supervisor down --data-dir {shown}`, or start a second \
+                 cluster with another --data-dir"
+            )
         })?;
 
         let file = directory.join(FILE);

@@ -104,7 +104,8 @@ impl Relay {
                 Err(error) => {
                     if !has_warned {
                         eprintln!(
-                            "the relay of {} can't take a connection: {error}; see `ulimit -Hn`",
+                            "the relay of {} cannot accept a connection: {error}; check the limit of \
+                             open files with `ulimit -Hn`",
                             self.node
                         );
                         has_warned = true;

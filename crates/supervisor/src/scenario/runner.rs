@@ -36,16 +36,17 @@ pub(super) async fn run_scenario(
     supervisor.stop().await;
 
     let Some(findings) = findings? else {
-        println!("\nverdict: FAIL: stopped before its end; logs are in {}", local.log_dir().display());
+        println!("\nverdict: FAIL: the run was interrupted; logs are in {}", local.log_dir().display());
         return Ok(ExitCode::FAILURE);
     };
 
     let findings = Findings { counts, ..findings };
     println!("\n{}", findings.report());
     if findings.failures().is_empty() {
-        local.remove_data().context("cannot remove what the processes wrote")?;
+        local.remove_data().context("cannot remove the processes' data directories")?;
         println!(
-            "to kill processes yourself: `scripts/supervisor.sh up --quick`, and beside it `scripts/supervisor.sh kill a1`"
+            "to kill processes yourself: run `scripts/supervisor.sh up --quick`, and then \
+             `scripts/supervisor.sh kill a1` in another terminal"
         );
         return Ok(ExitCode::SUCCESS);
     }

@@ -35,7 +35,7 @@ impl Scenario {
     pub fn prepare(&self) -> Result<LocalCluster> {
         if self.data_dir.exists() {
             bail!(
-                "{} exists already; nothing was started; name a new directory with --data-dir",
+                "{} already exists; nothing was started\nhint: pass a new directory with --data-dir",
                 self.data_dir.display()
             );
         }
@@ -60,9 +60,9 @@ impl Scenario {
 /// If this executable can't be found.
 pub fn default_dirs() -> Result<(PathBuf, PathBuf)> {
     let own = std::env::current_exe()
-        .context("cannot find this executable; name the daemons' directory with --bin-dir")?;
+        .context("cannot find the path of this executable, which is the default of --bin-dir")?;
     let Some(dir) = own.parent() else {
-        bail!("{} is in no directory; name the daemons' directory with --bin-dir", own.display())
+        bail!("{} has no parent directory\nhint: pass the daemons' directory with --bin-dir", own.display())
     };
     let target = dir.parent().filter(|target| target.join("CACHEDIR.TAG").is_file());
     let data = target.map_or_else(|| Path::new("synod-data").to_path_buf(), |target| target.join("synod"));

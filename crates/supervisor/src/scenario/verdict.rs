@@ -46,16 +46,16 @@ impl Findings {
         let ProcessCounts { kills, restarts, deaths } = self.counts;
         require(
             self.violations == 0,
-            format!("{} answers contradict what was acknowledged", self.violations),
+            format!("{} responses contradict acknowledged writes", self.violations),
         );
-        require(self.failed == 0, format!("{} calls failed", self.failed));
-        require(self.unknown == 0, format!("the outcome of {} calls is unknown", self.unknown));
-        require(self.ok > 0, "no call was answered".into());
-        require(self.read_back > 0, "nothing was read back".into());
-        require(kills > 0, "nothing was killed".into());
-        require(kills == restarts, format!("{kills} were killed and {restarts} restarted"));
-        require(deaths == 0, format!("processes died {deaths} times by themselves"));
-        require(self.all_serve, "not every process served in the end".into());
+        require(self.failed == 0, format!("{} requests failed", self.failed));
+        require(self.unknown == 0, format!("the outcome of {} requests is unknown", self.unknown));
+        require(self.ok > 0, "no request was answered".into());
+        require(self.read_back > 0, "no key was read back".into());
+        require(kills > 0, "no process was killed".into());
+        require(kills == restarts, format!("{kills} processes were killed, but {restarts} were restarted"));
+        require(deaths == 0, format!("processes exited unexpectedly {deaths} times"));
+        require(self.all_serve, "some processes weren't serving at the end".into());
         failures.extend(self.others.iter().cloned());
         failures
     }
@@ -118,20 +118,20 @@ mod tests {
     fn each_failure_alone_fails_the_run_and_is_named() {
         let bad: [(&str, Findings); 10] = [
             ("contradict", Findings { violations: 1, ..good() }),
-            ("calls failed", Findings { failed: 1, ..good() }),
+            ("requests failed", Findings { failed: 1, ..good() }),
             ("unknown", Findings { unknown: 1, ..good() }),
-            ("no call", Findings { ok: 0, ..good() }),
+            ("no request", Findings { ok: 0, ..good() }),
             ("read back", Findings { read_back: 0, ..good() }),
-            ("nothing was killed", Findings { counts: ProcessCounts::default(), ..good() }),
+            ("no process was killed", Findings { counts: ProcessCounts::default(), ..good() }),
             (
-                "3 were killed and 2",
+                "3 processes were killed, but 2",
                 Findings { counts: ProcessCounts { kills: 3, restarts: 2, deaths: 0 }, ..good() },
             ),
             (
-                "by themselves",
+                "exited unexpectedly",
                 Findings { counts: ProcessCounts { kills: 3, restarts: 3, deaths: 1 }, ..good() },
             ),
-            ("not every process", Findings { all_serve: false, ..good() }),
+            ("weren't serving", Findings { all_serve: false, ..good() }),
             ("too large", Findings { others: vec!["too large".into()], ..good() }),
         ];
         for (word, findings) in bad {

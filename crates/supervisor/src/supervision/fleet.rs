@@ -394,7 +394,7 @@ fn describe_exit(status: ExitStatus) -> String {
         (None, Some(9)) => "killed by SIGKILL".into(),
         (None, Some(6)) => "aborted (SIGABRT)".into(),
         (None, Some(signal)) => format!("ended by signal {signal}"),
-        (None, None) => "ended in an unknown way".into(),
+        (None, None) => "exited with an unknown status".into(),
     }
 }
 
@@ -402,7 +402,7 @@ fn describe_exit(status: ExitStatus) -> String {
 pub(super) fn quote_log_end(log: &Path) -> String {
     let lines = tail(log);
     if lines.is_empty() {
-        return format!("{} is empty or gone", log.display());
+        return format!("{} is empty or missing", log.display());
     }
     format!("{} ends with:\n    {}", log.display(), lines.join("\n    "))
 }

@@ -46,7 +46,7 @@ pub async fn form_cluster(supervisor: &Supervisor, local: &LocalCluster) -> Resu
         failure = failure => Err(failure),
     };
 
-    let formed = formed.context("the new cluster could not be formed, so its acceptors don't vote")?;
+    let formed = formed.context("cannot form the new cluster")?;
     local.mark_formed().context("cannot mark the cluster as formed")?;
     supervisor.record(&Event::Formed { cluster: formed.to_string() });
     Ok(())

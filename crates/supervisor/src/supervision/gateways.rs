@@ -39,7 +39,8 @@ pub async fn start_gateways(
     }
     let Some(bin_dir) = gateway_dir(&local.bin_dir) else {
         println!(
-            "etcd's clients can't connect: {GATEWAY_PROGRAM} isn't in {}; `scripts/supervisor.sh up` builds it",
+            "the etcd API is unavailable, because {GATEWAY_PROGRAM} isn't in {}; `scripts/supervisor.sh \
+             up` builds it",
             local.bin_dir.display()
         );
         return Ok(running);
@@ -49,7 +50,7 @@ pub async fn start_gateways(
         let local = LocalCluster { bin_dir: bin_dir.clone(), ..local.clone() };
         let gateway = Gateway { supervisor: supervisor.clone(), local, address: address.clone() };
         let child = gateway.start().await;
-        let child = child.with_context(|| format!("cannot let etcd's clients in at {address}"))?;
+        let child = child.with_context(|| format!("cannot start the gateway at {address}"))?;
         running.spawn(gateway.keep_running(child));
     }
     supervisor.wait_for(|state| is_serving(state).then_some(())).await;
@@ -90,7 +91,7 @@ impl Gateway {
             let status = child.wait().await?;
             self.supervisor.state().on_gateway(&self.address, None);
             println!(
-                "the gateway at {} has ended ({status}); see {}",
+                "the gateway at {} exited ({status}); see {}",
                 self.address,
                 self.local.gateway_log().display()
             );
@@ -101,7 +102,7 @@ impl Gateway {
                     break child;
                 }
             };
-            println!("the gateway at {} listens again", self.address);
+            println!("the gateway at {} is listening again", self.address);
         }
     }
 }

@@ -45,7 +45,7 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
         let down = Vec::from_iter(serving().await.iter().map(NodeId::to_string));
         if !down.is_empty() {
             println!(
-                "the cluster serves, so far without {}: see the log, and `{synod} status`",
+                "the cluster is serving, but still without {}; check the logs and `{synod} status`",
                 down.join(", ")
             );
         }
@@ -138,23 +138,31 @@ fn advice(
             return None;
         }
         return Some(format!(
-            "all acceptors are empty: are their disks mounted? If the cluster is new, run `{synod} admin form`. If its data was \
-             deleted: stop this, remove {dir}, and start it again for a new, empty cluster"
+            "the data directories of all acceptors are empty; check that their disks are mounted\n\
+             hint: if the cluster is new, run `{synod} admin form`. If its data was deleted, stop the \
+             supervisor, remove {dir}, and start it again to get a new, empty cluster"
         ));
     } else if !has_quorum && !is_serving {
         format!("the directories of {names} are empty, so no quorum is left")
     } else if members.learners.keys().all(|id| lost.contains(&(*id).into())) {
-        "every learner lacks keys that the acceptors have dropped".into()
+        "every learner is missing keys that are no longer in the acceptors' log".into()
     } else {
         let flags = Vec::from_iter(empty.iter().map(|id| format!("--replace {id}"))).join(" ");
-        return (!empty.is_empty()).then(|| format!("{names}: empty, with all votes forgotten, and so without a vote; `{synod} admin change {flags}` mends that"));
+        return (!empty.is_empty()).then(|| {
+            format!(
+                "{names}: the data directory is empty, so the acceptor has lost its votes and can't vote\n\
+             hint: admit the empty disk with `{synod} admin change {flags}`"
+            )
+        });
     };
 
     let old = (1..).map(|number| format!("{dir}.old{number}")).find(|old| !Path::new(old).exists())?;
     Some(format!(
-        "{finding}, and nothing is served. If directories were only moved: stop this, remove the new ones that it has made in their \
-         place, and move them back. Otherwise stop this and all clients, run `mv {dir} {old}`, and start it again. BEFORE ANY WRITE, this brings back what is \
-         left, and takes any backup as a further path: `{synod} admin recover {old}/[al][0-9]*`"
+        "{finding}, and the cluster can't serve requests\n\
+         hint: if the directories were only moved, stop the supervisor and move them back in place of \
+         the new, empty ones. Otherwise stop the supervisor and all clients, run `mv {dir} {old}`, and \
+         start the supervisor again. Then, BEFORE ANY WRITE, recover the remaining data (add the path of \
+         a backup if you have one): `{synod} admin recover {old}/[al][0-9]*`"
     ))
 }
 

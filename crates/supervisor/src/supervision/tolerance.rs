@@ -95,8 +95,8 @@ impl fmt::Display for Tolerance {
         f.write_str(match kinds.find(|kind| *kind != ProblemKind::NoLeader) {
             _ if voters < quorums.phase2() => ": no quorum, so writes wait",
             _ if voters < needed => ": no quorum for elections and reads",
-            Some(ProblemKind::NoProposer) => ", but no proposer runs, so writes wait",
-            Some(ProblemKind::NoLearner) => ", but no learner serves, so calls wait",
+            Some(ProblemKind::NoProposer) => ", but no proposer is running, so writes wait",
+            Some(ProblemKind::NoLearner) => ", but no learner is serving, so requests wait",
             Some(ProblemKind::StoreFull) => ", but the store is full, so puts fail",
             _ => {
                 let spare =

@@ -9,10 +9,11 @@ use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use synod_operator::rpc;
+use synod_protocol::message::{AcceptorStatus, Formation, Status};
 use synod_protocol::{Cluster, ClusterVersion, NodeId};
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -66,8 +67,9 @@ impl BinDirs {
             let missing: Vec<_> = PROGRAMS.into_iter().filter(is_missing).collect();
             ensure!(
                 missing.is_empty(),
-                "{} lacks {}; nothing was started; give {flag} the directory with that release's programs, \
-                 or let scripts/torture-upgrade.sh build both releases",
+                "{} lacks {}; nothing was started\n\
+                 hint: set {flag} to the directory with that release's programs, or let \
+                 scripts/torture-upgrade.sh build both releases",
                 directory.display(),
                 missing.join(", ")
             );
@@ -75,8 +77,8 @@ impl BinDirs {
         let (earlier, this) = (earlier.canonicalize()?, this.canonicalize()?);
         ensure!(
             earlier != this,
-            "both releases would be those in {}; nothing was started; give --earlier-bin-dir the programs \
-             of an earlier release",
+            "--earlier-bin-dir and --bin-dir are both {}; nothing was started\n\
+             hint: set --earlier-bin-dir to the programs of an earlier release",
             this.display()
         );
         Ok(BinDirs { earlier, this })
@@ -137,11 +139,17 @@ impl Releases {
         self.share_version.set(report.is_some_and(|report| report.supported >= ClusterVersion::NEWEST));
 
         let (is_formed, stderr) = self.admin(Release::Earlier, "form").await?;
-        ensure!(is_formed, "the earlier release's `synod admin form` has failed: {stderr}");
-        // This assumes that the last line is "formed: cluster ID". If the release prints further
-        // lines, the timeline gets a wrong id.
-        let cluster = stderr.rsplit(' ').next().unwrap_or_default().to_string();
-        self.supervisor.record(&Event::Formed { cluster });
+        ensure!(is_formed, "the earlier release's `synod admin form` failed: {stderr}");
+
+        // Ask the acceptor for the ID, because each release words its output differently.
+        let status = rpc::status(cluster, acceptor.into(), RECOVERY_TIMEOUT).await?;
+        let Status::Acceptor(AcceptorStatus { formation: Formation::Open { cluster: id, .. }, .. }) = status
+        else {
+            bail!(
+                "the earlier release's `synod admin form` succeeded, but {acceptor} isn't part of a cluster"
+            );
+        };
+        self.supervisor.record(&Event::Formed { cluster: id.to_string() });
         Ok(())
     }
 
@@ -158,7 +166,7 @@ impl Releases {
         command.arg("--cluster").arg(&self.admin_file).args(["admin", step]);
         let output = timeout(ADMIN_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
         let output =
-            output.with_context(|| format!("`synod admin {step}` didn't end in {ADMIN_TIMEOUT:?}"))?;
+            output.with_context(|| format!("`synod admin {step}` didn't finish within {ADMIN_TIMEOUT:?}"))?;
         let output = output.with_context(|| format!("cannot run {}", synod.display()))?;
         Ok((output.status.success(), String::from_utf8_lossy(&output.stderr).trim().to_string()))
     }
@@ -254,7 +262,8 @@ impl Releases {
             if !self.supervisor.wait_until_serving(RECOVERY_TIMEOUT).await {
                 let release = release.name();
                 return self.report(format!(
-                    "not all serve {RECOVERY_TIMEOUT:?} after {node} has started {release}"
+                    "some processes weren't serving {RECOVERY_TIMEOUT:?} after {node} was started with \
+                     {release}"
                 ));
             }
         }

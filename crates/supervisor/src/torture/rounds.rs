@@ -120,7 +120,9 @@ impl Rounds {
             Some(recovery_time) => self.report.record_fault(kind, gaps, recovery_time),
             None => self.fail(
                 self.round,
-                &format!("some session had no answer for {RECOVERY_TIMEOUT:?} after this fault: {what}"),
+                &format!(
+                    "a client session got no response for {RECOVERY_TIMEOUT:?} after this fault: {what}"
+                ),
             ),
         }
         if !all_serve {
@@ -133,18 +135,22 @@ impl Rounds {
             );
         }
         if supervisor.counts().deaths > deaths {
-            let why = "a process ended by itself: the timeline says which, and its log why; the fault was";
+            let why =
+                "a process exited unexpectedly (see the timeline and the process's log) during this fault";
             self.fail(self.round, &format!("{why}: {what}"));
         }
         if self.workload.missed_deadlines() > missed_deadlines {
             let calls = self.workload.missed_deadlines() - missed_deadlines;
             self.fail(
                 self.round,
-                &format!("{calls} calls didn't end by their deadline; the fault was: {what}"),
+                &format!("{calls} requests overran their deadline during this fault: {what}"),
             );
         }
         if super::partition_check::can_be_bypassed(&self.targets).await {
-            self.fail(self.round, "cuts aren't real: the addresses in the roster lead around them");
+            self.fail(
+                self.round,
+                "the injected partitions have no effect, because the members' addresses bypass the proxies",
+            );
         }
         self.report.rounds += 1;
         self.report.elections = supervisor.state().elections;
@@ -158,7 +164,7 @@ impl Rounds {
         let (missed, round_history) = self.workload.close(round_history).await;
         let round = round_history.round;
         if missed > 0 {
-            self.fail(round, &format!("{missed} of its keys couldn't be read and deleted a round later"));
+            self.fail(round, &format!("{missed} keys of the previous round couldn't be read and deleted"));
         }
         let history = round_history.into_history();
         let checking = tokio::task::spawn_blocking(move || (certificate(&history), history));
@@ -173,10 +179,12 @@ impl Rounds {
                     .map(|call| format!("{} {call}\n", String::from_utf8_lossy(&call.key)))
                     .collect();
                 let detail = match std::fs::write(&file, calls) {
-                    Ok(()) => format!("its calls are in {}", file.display()),
-                    Err(error) => format!("its calls couldn't be written to {}: {error}", file.display()),
+                    Ok(()) => format!("the history of requests is in {}", file.display()),
+                    Err(error) => {
+                        format!("cannot write the history of requests to {}: {error}", file.display())
+                    }
                 };
-                self.fail(round, &format!("answers are wrong; {detail}\n{rejected}"));
+                self.fail(round, &format!("some responses were wrong; {detail}\n{rejected}"));
                 return history.operations().len() as u64;
             }
         };
@@ -196,7 +204,7 @@ impl Rounds {
         }
         self.workload.close_cleanup_session().await;
         for detail in super::leak_check::find_leaks(&self.targets).await {
-            self.fail(self.round, &format!("all clients have gone, but {detail}"));
+            self.fail(self.round, &format!("all clients have disconnected, but {detail}"));
         }
         let Some(learners) = self.targets.supervisor.wait_for_learners_in_sync(RECOVERY_TIMEOUT).await else {
             return self.fail(self.round, "the learners didn't reach the same slot");
@@ -207,7 +215,7 @@ impl Rounds {
             let why = "the learners' hash chains or numbers of keys differ";
             self.fail(self.round, &format!("{why}: {states:x?}"));
         } else if states.values().any(|(_, keys)| *keys > 0) {
-            self.fail(self.round, &format!("keys that were deleted are there: {states:x?}"));
+            self.fail(self.round, &format!("deleted keys still exist: {states:x?}"));
         }
     }
 
@@ -220,7 +228,7 @@ impl Rounds {
             }
             None => format!("{} --round {round}", self.replay),
         };
-        let failure = format!("round {round}: {why}\nthe same faults again: {replay}");
+        let failure = format!("round {round}: {why}\nto repeat the same faults: {replay}");
         println!("FAIL: {failure}");
         self.report.failures.push(failure);
     }
@@ -231,12 +239,12 @@ impl Rounds {
         report.seconds = elapsed.as_secs_f64();
         supervisor.stop().await;
         let dir: &Path = &local.data_dir;
-        report.write(dir).context("the report can't be written")?;
+        report.write(dir).context("cannot write the report")?;
         println!("\n{}\nreport.md, report.json and logs are in {}", report.markdown(), dir.display());
         if !report.passed() {
             return Ok(ExitCode::FAILURE);
         }
-        local.remove_data().context("cannot remove what the processes wrote")?;
+        local.remove_data().context("cannot remove the processes' data directories")?;
         Ok(ExitCode::SUCCESS)
     }
 }

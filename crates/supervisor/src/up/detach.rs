@@ -57,18 +57,18 @@ pub(super) async fn start(local: &LocalCluster, timeout: Duration) -> Result<Exi
         }
         ensure!(
             started_at.elapsed() < timeout,
-            "the cluster doesn't serve after {timeout:?}; its supervisor keeps trying in the background; see `ps` and \
-             `logs`, or stop it with `{down}`"
+            "the cluster isn't serving after {timeout:?}; its supervisor keeps trying in the background\n\
+             hint: check `synod-supervisor ps` and `synod-supervisor logs`, or stop it with `{down}`"
         );
     };
 
     if !is_ready {
         let status = child.wait().await?;
         show_output();
-        bail!("the supervisor stopped before the cluster served ({status}); see {}", path.display());
+        bail!("the supervisor exited before the cluster was ready ({status}); see {}", path.display());
     }
     show_output();
-    println!("the supervisor runs in the background, with pid {pid}; to stop it: {down}");
+    println!("the supervisor is running in the background with pid {pid}; to stop it: {down}");
     Ok(ExitCode::SUCCESS)
 }
 

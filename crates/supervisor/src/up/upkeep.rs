@@ -69,14 +69,15 @@ impl<'a> Upkeep<'a> {
                     Ok(how) => supervisor.notice(&Notice::Restored {
                         what: format!("{} was deleted, and {how}", file.display()),
                     }),
-                    Err(error) => tracing::debug!(%error, "a file wasn't restored; tries again"),
+                    Err(error) => tracing::debug!(%error, "failed to recreate a deleted file; retrying"),
                 }
             }
             missed_before = missing;
         }
         anyhow!(
-            "the data directory {} was removed or replaced, so the cluster is stopped; put it back and start again, or start \
-             again for a new, empty cluster",
+            "stopped the cluster, because its data directory {} was removed or replaced\n\
+             hint: put the directory back before you start the cluster again; without it, you get a new, \
+             empty cluster",
             self.local.data_dir.display()
         )
     }
@@ -102,8 +103,8 @@ impl<'a> Upkeep<'a> {
             let copy = self.local.data_dir.join(COPY);
             std::fs::write(&copy, &self.cluster_text)?;
             supervisor.state().set_cluster_file(&copy);
-            return Ok(format!("{} stands in for it", copy.display()));
+            return Ok(format!("the copy {} is used instead", copy.display()));
         }
-        Ok("is made again".into())
+        Ok("has been recreated".into())
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct Archive {
     /// the name
     #[arg(long, value_name = "COMMAND")]
     carry: Option<String>,
-    /// Finish a file this long after its first change [default: 1m with --carry, otherwise 1h]
+    /// Close a file this long after its first change [default: 1m with --carry, otherwise 1h]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     finish_every: Option<Duration>,
 }
@@ -41,7 +41,10 @@ impl Archive {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let Archive { directory, keep, base_every, carry, finish_every } = self;
         let names_file = carry.as_ref().is_none_or(|carry| carry.contains("%p") || carry.contains("%f"));
-        ensure!(names_file, Usage("--carry must name the file, as in 'cp %p /mnt/far/%f'".into()));
+        ensure!(
+            names_file,
+            Usage("the command of --carry must refer to the file, as in 'cp %p /mnt/far/%f'".into())
+        );
         let usual = Duration::from_secs(if carry.is_some() { 60 } else { 3_600 });
         let finish_every = finish_every.unwrap_or(usual.min(keep.unwrap_or(usual)));
         let settings = Settings { directory, base_every, keep, carry, finish_every };
@@ -79,7 +82,7 @@ pub(crate) fn verify(directory: &Path, output: Format) -> anyhow::Result<Exit> {
     for RecoveryWindow { end, .. } in &windows[..windows.len() - 1] {
         output.result(
             &json!({ "hole_after_revision": end.revision.0 }),
-            format!("{name}: a hole: changes after revision {} are missing", end.revision),
+            format!("{name}: gap: the changes after revision {} are missing", end.revision),
         );
     }
     Ok(if windows.len() == 1 { Exit::Ok } else { Exit::Failed })

@@ -28,7 +28,12 @@ fn open_lock(directory: &Path) -> anyhow::Result<File> {
     let path = directory.join(LOCK);
     let lock = match File::create_new(&path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            let advice = || format!("cannot open {}; delete it while no backup is running", path.display());
+            let advice = || {
+                format!(
+                    "cannot open the lock file {} (it is safe to delete while no backup is running)",
+                    path.display()
+                )
+            };
             return File::options().write(true).open(&path).with_context(advice);
         }
         created => created.with_context(unwritable)?,
@@ -53,8 +58,7 @@ impl Series {
     pub(super) fn open(directory: &Path) -> anyhow::Result<Series> {
         let shown = directory.display();
         let lock = open_lock(directory)?;
-        lock.try_lock()
-            .with_context(|| format!("cannot lock {shown}; wait for the backup that is using it"))?;
+        lock.try_lock().with_context(|| format!("cannot lock {shown}, which another backup may be using"))?;
 
         let series = Series { directory: directory.into(), _lock: lock };
         for name in file_names(directory)?.iter().filter(|name| name.starts_with(UNVERIFIED)) {
@@ -73,7 +77,7 @@ impl Series {
     /// the new backup's path.
     pub(super) fn finish(self, keep: usize) -> anyhow::Result<PathBuf> {
         let verified = verify(File::open(self.unverified())?)
-            .context("the new backup can't be read back, so check this disk; no older backup was deleted")?;
+            .context("cannot read the new backup back from the disk, so no older backup was deleted")?;
         let revision = verified.summary.revision.0;
 
         // Deny access to users outside the file's owner and group, as `chmod o-rwx` does. The umask
@@ -101,7 +105,7 @@ impl Series {
                 latest.display()
             ),
             // Only warn, because some file systems have no symbolic links.
-            Err(error) => eprintln!("warning: {LATEST} doesn't lead to the new backup: {error}"),
+            Err(error) => eprintln!("warning: cannot point {LATEST} to the new backup: {error}"),
         }
         Ok(path)
     }
@@ -126,7 +130,8 @@ impl Series {
             // have lost its data, and that backup may be the only remaining copy.
             if *revision > newest_revision {
                 eprintln!(
-                    "warning: keeping {name}, which is ahead of the cluster; delete it if you don't need it"
+                    "warning: keeping the backup {name}, whose revision is higher than the cluster's; \
+                     delete it if you don't need it"
                 );
             } else if age >= keep {
                 self.remove(name)?;
@@ -160,8 +165,9 @@ pub(super) fn check_latest(path: &Path) -> anyhow::Result<()> {
     let ahead = backups.filter(|((made, reached), _)| *made <= time && *reached > revision);
     if let Some((_, older)) = ahead.max() {
         bail!(
-            "{LATEST} leads to {newest}, but the older {older} has a higher revision, so the cluster may \
-             have lost its data between them. Name the file that you want to restore; nothing was done"
+            "{LATEST} points to {newest}, but the older backup {older} has a higher revision, so the \
+             cluster may have lost data between them; nothing was done\n\
+             hint: give the name of the file that you want to restore"
         );
     }
     Ok(())

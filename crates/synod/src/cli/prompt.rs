@@ -7,6 +7,7 @@ mod complete;
 pub(super) mod script;
 mod words;
 
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -35,8 +36,8 @@ use words::Words;
 const MAX_HISTORY_LINES: usize = 1_000;
 
 const KEYS: &str = "\
-Tab completes commands, flags and keys. Ctrl-C ends what runs, Ctrl-D leaves.
-Words with spaces stand in 'quotes' or \"quotes\". `help COMMAND` shows more.";
+Tab completes commands, flags and keys. Ctrl-C interrupts a command, and Ctrl-D exits.
+Put words with spaces in 'quotes' or \"quotes\". `help COMMAND` describes a command.";
 
 /// A line of the prompt.
 #[derive(Debug, Parser)]
@@ -59,39 +60,50 @@ pub(super) async fn run(invocation: &mut Invocation) -> anyhow::Result<Exit> {
     let mut reader = reader(Completer::new(invocation.client()), history.as_deref())?;
     let terminal = tcgetattr(std::io::stdin())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    eprintln!("cluster {}; `help` helps, Ctrl-D leaves", invocation.cluster.name);
+    eprintln!("cluster {}; type `help` for the commands, or Ctrl-D to exit", invocation.cluster.name);
+
+    // The lines that haven't run yet. A paste delivers several at once.
+    let mut pending = VecDeque::<String>::new();
     loop {
-        let readline = spawn_blocking(move || {
-            let read = reader.readline("synod> ");
-            (reader, read)
-        });
-        let read = tokio::select! {
-            read = readline => read?,
-            _ = terminate.recv() => {
-                // The line editor has changed the terminal's settings.
-                tcsetattr(std::io::stdin(), OptionalActions::Now, &terminal)?;
-                return Ok(Exit::Ok);
+        let Some(line) = pending.pop_front() else {
+            let readline = spawn_blocking(move || {
+                let read = reader.readline("synod> ");
+                (reader, read)
+            });
+            let read = tokio::select! {
+                read = readline => read?,
+                _ = terminate.recv() => {
+                    // The line editor has changed the terminal's settings.
+                    tcsetattr(std::io::stdin(), OptionalActions::Now, &terminal)?;
+                    return Ok(Exit::Ok);
+                }
+            };
+            reader = read.0;
+            match read.1 {
+                Ok(text) => pending.extend(words::lines(&text).into_iter().map(String::from)),
+                Err(ReadlineError::Interrupted) => {}
+                Err(ReadlineError::Eof) => return Ok(Exit::Ok),
+                Err(error) => return Err(error).context("cannot read from this terminal"),
             }
+            continue;
         };
-        reader = read.0;
-        let line = match read.1 {
-            Ok(line) => line,
-            Err(ReadlineError::Interrupted) => continue,
-            Err(ReadlineError::Eof) => return Ok(Exit::Ok),
-            Err(error) => return Err(error).context("cannot read from this terminal"),
-        };
+
         remember(&mut reader, &line, history.as_deref());
-        if is_quit(&line) {
+        let line = words::without_comment(&line);
+        if is_quit(line) {
             return Ok(Exit::Ok);
         }
-        let Ok((command, own_deadline)) = parse(&mut commands(), &line) else { continue };
+        let Ok((command, own_deadline)) = parse(&mut commands(), line) else { continue };
         invocation.deadline = own_deadline.unwrap_or(deadline);
         let (is_write, mut interrupt) = (command.is_write(), signal(SignalKind::interrupt())?);
         tokio::select! {
             // Signals are polled first, because a command that handles them itself stops listening
             // when it ends.
             biased;
-            () = unhandled(&mut interrupt) => report_unknown_outcome(is_write),
+            () = unhandled(&mut interrupt) => {
+                report_unknown_outcome(is_write);
+                pending.clear();
+            }
             () = unhandled(&mut terminate) => return Ok(Exit::Ok),
             ended = command.run(invocation) => {
                 if let exit @ Exit::Signal(_) = report_exit(ended) {
@@ -115,7 +127,10 @@ fn is_quit(line: &str) -> bool {
 fn parse(commands: &mut clap::Command, line: &str) -> Result<(Command, Option<Duration>), Exit> {
     let Words { words, open } = words::split(line);
     if let Some(quote) = open {
-        eprintln!("the line has a {quote} that isn't closed; a {quote} in a word stands in other quotes");
+        eprintln!(
+            "the line has an unclosed {quote}\n\
+             hint: to use {quote} inside a word, enclose the word in the other kind of quotes"
+        );
         return Err(Exit::Usage);
     }
     if let Err(error) = words.iter().try_for_each(|(at, _)| utf8::check_quotes(&line[*at..], &['"', '\''])) {
@@ -149,7 +164,7 @@ fn parse(commands: &mut clap::Command, line: &str) -> Result<(Command, Option<Du
 
 /// Warns, after the terminal's `^C`, that an interrupted write has an unknown outcome.
 fn report_unknown_outcome(is_write: bool) {
-    let warning = "stopped waiting: what was asked for may have happened, or may still happen";
+    let warning = "interrupted: the command may have taken effect, or may still take effect later";
     eprintln!("{}", if is_write { format!("\n{warning}") } else { String::new() });
 }
 
@@ -186,6 +201,6 @@ fn remember(reader: &mut Reader, line: &str, history: Option<&Path>) {
     let Some(file) = history.filter(|_| is_new) else { return };
     let folder = file.parent().map_or(Ok(()), std::fs::create_dir_all);
     if let Err(error) = folder.map_err(ReadlineError::from).and_then(|()| reader.append_history(file)) {
-        tracing::info!(%error, file = %file.display(), "the line is not remembered");
+        tracing::info!(%error, file = %file.display(), "failed to save a line to the prompt's history file");
     }
 }

@@ -24,10 +24,10 @@ use crate::invocation::Invocation;
 use crate::output::{self, Format, print_report};
 
 /// The error for a subcommand that needs the cluster file, but was given member addresses.
-pub(crate) const NEEDS_FILE: &str =
-    "this needs the cluster file; nothing was done; name it with --cluster instead of --endpoints";
+pub(crate) const NEEDS_FILE: &str = "this command needs the cluster file; nothing was done\n\
+     hint: pass --cluster FILE instead of --endpoints or SYNOD_ENDPOINTS";
 
-/// Form a cluster, change its members, upgrade it, limit its size, make certificates.
+/// Form a cluster, change its members, upgrade it, limit its size, or create certificates.
 #[derive(Debug, Args)]
 pub(crate) struct Admin {
     #[command(subcommand)]
@@ -65,13 +65,13 @@ enum Step {
     /// The healthy proposer with the highest priority leads. A change takes effect at once,
     /// overrides the cluster files, and outlasts restarts. It needs a quorum of acceptors.
     Place(Place),
-    /// Hand the lead over to another proposer; no call fails
+    /// Transfer leadership to another proposer, without failing any request
     ///
     /// Writes pause for about two round trips. If a healthy proposer has a higher priority than the
-    /// new leader, it takes the lead back after some seconds: see `synod admin place`. A leader
-    /// that gets SIGTERM hands over by itself.
+    /// new leader, it becomes the leader again after a few seconds; see `synod admin place`. A
+    /// leader that receives SIGTERM transfers leadership automatically.
     MoveLeader(MoveLeader),
-    /// Make a new cluster from the survivors of one that has lost its quorum or all its learners
+    /// Create a new cluster from the remains of one that has lost its quorum or all its learners
     ///
     /// It takes the newest state among the running processes and the named paths, and applies the
     /// acceptors' votes beyond it. It reports what is certain and what may be missing, and asks
@@ -82,8 +82,8 @@ enum Step {
     Recover(Recover),
     /// Raise the cluster version to this release's; older releases are refused afterwards
     ///
-    /// Run it once every acceptor, proposer and learner runs this release and you no longer need a
-    /// way back: the cluster version never falls. It checks every member first, and changes nothing
+    /// Run it once every acceptor, proposer and learner runs this release and you no longer need to
+    /// roll back, because the version can't be lowered. It checks all members, and changes nothing
     /// if one is older or doesn't answer. Clients are served meanwhile; clients and gateways of
     /// older releases go on working. If it is interrupted, run it again. `synod status` shows what
     /// it waits for.
@@ -91,8 +91,8 @@ enum Step {
     /// Show how the states of learners differ, or declare one of them right
     ///
     /// Learners compare their states continuously. If they differ and no majority decides, as
-    /// between two learners, none of them serves clients. This lists the keys that differ, and ends
-    /// with 1 while a learner suspects divergence.
+    /// between two learners, none of them serves clients. This lists the keys that differ, and
+    /// exits with code 1 while a learner suspects divergence.
     Divergence {
         /// Declare this learner's state right: it serves again, and learners that differ from it
         /// halt
@@ -126,15 +126,15 @@ enum Step {
         #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
         output: Format,
     },
-    /// Make certificates for all processes and clients, so that connections between hosts are
-    /// encrypted
+    /// Create TLS certificates for all processes and clients
     ///
-    /// Each process proves its name with its own file, such as a1.pem. Run it again within a year:
-    /// it renews all, users' too. Copy the files; running processes take them without a restart.
+    /// Each process authenticates with its own file, such as a1.pem. Run this again within a year
+    /// to renew all certificates, including those of users. Running processes load the new files
+    /// without a restart.
     Certificates {
         /// The output directory; created if it is missing
         directory: PathBuf,
-        /// Issue only a certificate for this user, with the rights that `synod user give` assigns
+        /// Issue only a certificate for this user, whose roles `synod user give` assigns
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
     },
@@ -149,7 +149,7 @@ struct Change {
     replace: Vec<(AcceptorId, Option<MemberAddress>)>,
     /// Replace all roles of a lost host, and its entry of `gateways`, at the same address or on the
     /// host NEW. They keep their ids and ports; HOST:PORT names one server. Returns once the
-    /// cluster bears a failure again
+    /// cluster tolerates a failure again
     #[arg(long, value_name = "HOST[=NEW]", group = "what", conflicts_with_all = ["replace", "add", "remove", "moved", "quorums", "survive"])]
     replace_host: Option<HostReplacement>,
     /// Add members
@@ -158,7 +158,7 @@ struct Change {
     /// Remove members
     #[arg(long, value_name = "OLD", value_delimiter = ',', value_parser = parse_node, group = "what")]
     remove: Vec<NodeId>,
-    /// Give a member another address. Start it there before the next one moves
+    /// Change a member's address. Start the member there before you move another one
     #[arg(long = "move", value_name = "NODE@HOST:PORT", group = "what")]
     moved: Option<MemberAddress>,
     /// Sizes of Phase-1 and Phase-2 quorums [default: majorities]
@@ -175,14 +175,14 @@ struct Change {
 fn acceptor(text: &str) -> Result<AcceptorId, String> {
     match parse_node(text)? {
         NodeId::Acceptor(id) => Ok(id),
-        other => Err(format!("{other} is no acceptor")),
+        other => Err(format!("{other} is not an acceptor")),
     }
 }
 
 fn learner(text: &str) -> Result<LearnerId, String> {
     match parse_node(text)? {
         NodeId::Learner(id) => Ok(id),
-        other => Err(format!("{other} is no learner")),
+        other => Err(format!("{other} is not a learner")),
     }
 }
 
@@ -220,7 +220,7 @@ impl Change {
         let cluster = invocation.cluster.with_rosters(&rosters, None);
         sites::report_tolerance(&cluster, &sites::known_placement(invocation, &cluster).await);
         let how = if changed { "done" } else { "nothing to do" };
-        eprintln!("{how}: members number {} are in force", rosters.now.number);
+        eprintln!("{how}: membership version {} is in effect", rosters.now.number);
         Ok(Exit::Ok)
     }
 }
@@ -243,7 +243,7 @@ async fn replace_lost_host(
         eprintln!("warning: {trouble}");
     }
 
-    eprintln!("it survives the loss of {}", status.spare_disks());
+    eprintln!("the cluster survives the loss of {}", status.spare_disks());
     Ok((rosters, changed))
 }
 
@@ -282,7 +282,7 @@ impl Admin {
         match self.step {
             Step::Form => {
                 if let Some(loss) = status::status(&invocation.cluster).await.loss_of_acceptors() {
-                    anyhow::bail!("nothing was formed: {loss}");
+                    anyhow::bail!("refusing to form a new cluster: {loss}");
                 }
                 let mut states = BTreeMap::new();
                 let report = |acceptor, line: &str| drop(states.insert(acceptor, line.to_string()));
@@ -359,16 +359,21 @@ impl Admin {
             Step::Divergence { trust: None } => {
                 let divergence = synod_operator::divergence(&invocation.cluster).await?;
                 print_report(&divergence);
-                anyhow::ensure!(divergence.has_answers(), "no learner answers; see `synod status`");
+                anyhow::ensure!(
+                    divergence.has_answers(),
+                    "no learner answered\nhint: run `synod status` to see which processes are down"
+                );
                 Ok(if divergence.is_suspected() { Exit::Failed } else { Exit::Ok })
             }
             Step::Divergence { trust: Some(right) } => {
                 for wrong in synod_operator::trust(&invocation.cluster, right).await? {
                     eprintln!(
-                        "{wrong} serves no client: move its data directory away and start it; it fetches a snapshot"
+                        "{wrong} has a different state, and won't serve clients\n\
+                         hint: move its data directory away and start it again, so that it fetches a \
+                         snapshot"
                     );
                 }
-                eprintln!("done: the state of {right} counts as right");
+                eprintln!("done: the state of {right} is now trusted");
                 Ok(Exit::Ok)
             }
             Step::Place(place) => place.run(invocation).await,
@@ -386,7 +391,7 @@ impl Admin {
                 let cluster = Cluster::read(invocation.file.clone().unwrap_or_default())?;
                 let own = certificates::make_for_user(&cluster, &directory, &user, now)?;
                 let own = own.display();
-                eprintln!("made {own}: give it to the user, who names it with --tls");
+                eprintln!("created {own}; give it to the user, who passes it with --tls");
                 Ok(Exit::Ok)
             }
             Step::Certificates { directory, user: None } => {
@@ -398,7 +403,7 @@ impl Admin {
                     .iter()
                     .filter_map(|file| Some(file.strip_prefix(&directory).ok()?.to_string_lossy()))
                     .collect();
-                eprintln!("made {} in {}", names.join(", "), directory.display());
+                eprintln!("created {} in {}", names.join(", "), directory.display());
                 let kept = certificates::unlisted_hosts(&invocation.cluster, &directory);
                 if !kept.is_empty() {
                     eprintln!(
@@ -410,20 +415,26 @@ impl Admin {
 
                 if let Some(name) = replaced {
                     eprintln!(
-                        "warning: they replace those of another cluster, such as {name:?}. To get those back, run this again with that \
-                         cluster's file, and give each cluster a directory of its own"
+                        "warning: these files replaced certificates of another cluster, such as \
+                         {name:?}. To issue those again, run this command with that cluster's file, and \
+                         use a separate directory for each cluster"
                     );
                 }
                 if is_new {
                     eprintln!(
-                        "their authority is new: a cluster that runs already needs the new ca.pem first"
+                        "created a new certificate authority (CA); if the cluster is already running, \
+                         give its processes the new ca.pem first"
                     );
                 }
 
                 eprintln!(
-                    "each host gets ca.pem and the files of its own processes; whoever uses `synod` there, client.pem"
+                    "copy ca.pem to every host, together with the files of the host's own processes; to \
+                     use `synod` there, add client.pem"
                 );
-                eprintln!("{AUTHORITY_KEY} makes certificates for any name: keep it here, and secret");
+                eprintln!(
+                    "{AUTHORITY_KEY} can sign a certificate for any name, so keep it secret and don't \
+                     copy it to the hosts"
+                );
                 Ok(Exit::Ok)
             }
         }
@@ -457,7 +468,7 @@ async fn report_spare_disks(cluster: &Cluster, has_data: bool) {
         true => status::status(cluster).await.spare_disks(),
         false => SpareDisks::new(&cluster.quorums, acceptors, acceptors, learners).describe(learners),
     };
-    eprintln!("it survives the loss of {spare}");
+    eprintln!("the cluster survives the loss of {spare}");
 }
 
 /// Parses a size such as `5000000`, `500MB` or `8GiB` into bytes. `off` means 0.
@@ -471,25 +482,26 @@ fn parse_size(text: &str) -> Result<u64, String> {
     let bytes = factor.and_then(|factor| number.parse::<u64>().ok()?.checked_mul(factor));
     bytes
         .or((lower == "off").then_some(0))
-        .ok_or_else(|| "write a whole number like 5000000, 500MB or 8GiB, or `off`".into())
+        .ok_or_else(|| "expected a size such as 5000000, 500MB or 8GiB, or `off`".into())
 }
 
 fn parse_value_size(text: &str) -> Result<u64, String> {
     let bytes = parse_size(text).ok().filter(|bytes| (1..=MAX_VALUE_BYTES).contains(bytes));
-    bytes.ok_or_else(|| "write a whole number like 2000000, 1536KiB or 3MB, up to 4MiB".into())
+    bytes.ok_or_else(|| "expected a size such as 2000000, 1536KiB or 3MB, up to 4MiB".into())
 }
 
 async fn raise_value_limit(client: &Client, bytes: u64) -> anyhow::Result<()> {
     let raised = client.raise_value_limit(bytes).await;
     ensure!(
         raised != Err(Failure::Refused(Refusal::Unsound).into()),
-        "--value-bytes needs cluster version 6; nothing was changed; see `synod status` and `synod admin upgrade`"
+        "--value-bytes needs cluster version 6; nothing was changed\n\
+         hint: raise the cluster version with `synod admin upgrade`"
     );
 
     let in_force = raised?;
     ensure!(
         in_force == bytes,
-        "values may have {in_force} bytes already, and that limit can't be lowered; nothing was changed"
+        "the limit for a value is already {in_force} bytes, and can't be lowered; nothing was changed"
     );
     Ok(())
 }
@@ -510,7 +522,8 @@ async fn limit(
         let done = client.limit_total_bytes(bytes).await;
         if done == Err(CallError::Unknown) {
             eprintln!(
-                "a limit needs cluster version 2 or higher: see `synod status` and `synod admin upgrade`"
+                "a storage quota needs cluster version 2 or higher\n\
+                 hint: raise the cluster version with `synod admin upgrade`"
             );
         }
         done?;
@@ -530,7 +543,7 @@ async fn limit(
     // Scripts expect a single line, with the quota. So add a line for the value limit only if
     // `--value-bytes` was given, or if the limit was raised earlier.
     let text = if value_bytes.is_some() || value_limit > invocation.cluster.limits.value_bytes {
-        let total = quota.map_or("no limit of the total size".into(), status::quota_usage);
+        let total = quota.map_or("no storage quota".into(), status::quota_usage);
         format!("{total}\na value may have {value_limit} bytes")
     } else {
         quota.map_or("no limit".into(), status::quota_usage)

@@ -35,7 +35,10 @@ impl Ready {
         match head.split(' ').nth(1) {
             Some("200") => Ok(Exit::Ok),
             Some("503") => bail!("{address} isn't ready: {}", body.trim().replace(char::is_control, " ")),
-            _ => bail!("{address} has no readiness probe; use a member's address from the cluster file"),
+            _ => bail!(
+                "{address} has no readiness endpoint\n\
+                 hint: use the address of an acceptor, proposer or learner from the cluster file"
+            ),
         }
     }
 }

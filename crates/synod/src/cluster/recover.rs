@@ -15,14 +15,15 @@ use crate::backup::STDIO;
 use crate::exit::Exit;
 use crate::invocation::{Invocation, Source};
 
-const STAY_STOPPED: &str = "The old members must stay stopped: a quorum of them would serve as a second cluster. Any that still run \
-     will stop if the new cluster has the address of one of them, also in a rehearsal.";
+const STAY_STOPPED: &str = "The old members must stay stopped, because a quorum of them would serve as a second cluster. If the \
+     new cluster uses the address of an old member, any old members that are still running will stop, \
+     even in a test restore.";
 
 /// The flags of a recovery.
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
-    /// Survivors that don't run: data directories of acceptors and learners or their parent,
-    /// backups, archives
+    /// Offline sources: data directories of acceptors and learners (or their parent directory),
+    /// backups and archives
     #[arg(value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// The cluster file of the new cluster [default: the old cluster's file]
@@ -32,7 +33,7 @@ pub(crate) struct Recover {
     /// makes the new cluster. With -, they go to standard output and standard error
     #[arg(long, value_name = "FILE", conflicts_with = "into")]
     save: Option<PathBuf>,
-    /// Leave out the writes that were perhaps never acknowledged
+    /// Leave out the writes that may never have been acknowledged
     #[arg(long)]
     certain_only: bool,
     /// Leave out these survivors, although they are newer than the result: running processes such
@@ -43,7 +44,7 @@ pub(crate) struct Recover {
     /// of a later cluster, give the number that its restore, recovery or forced start has named
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u64).range(..1 << 60))]
     bump_revision: u64,
-    /// Don't ask. Without it, and without a terminal, the command only reports
+    /// Don't ask for confirmation. Without this flag or a terminal, only a report is printed
     #[arg(long)]
     yes: bool,
 }
@@ -57,7 +58,8 @@ impl Recover {
         if is_piped {
             ensure!(
                 !crate::output::is_terminal(),
-                "a backup can't be written to a terminal: redirect it, or name a file; nothing was done"
+                "refusing to write a binary backup to a terminal; nothing was done\n\
+                 hint: redirect standard output, or give a file name"
             );
         } else if let Some(file) = &self.save {
             Rescue::check_destination(file)?;
@@ -78,8 +80,9 @@ impl Recover {
             tokio::time::timeout(invocation.deadline, rescue.still_serving(&invocation.cluster)).await
         {
             eprintln!(
-                "warning: cluster {old} still serves, and needs no recovery. If the recovered cluster runs at an address of one of its \
-                 members, they stop, and their clients move to the recovered one. Rehearse only at other addresses."
+                "warning: cluster {old} is still serving, and needs no recovery. If the recovered \
+                 cluster uses the address of one of its members, those members will stop, and their \
+                 clients will move to the recovered cluster. Use other addresses for a test restore."
             );
         }
 
@@ -99,7 +102,8 @@ impl Recover {
 
         if let Some((cluster, revision)) = rescue.finished_in(&new.cluster).await {
             eprintln!(
-                "this recovery has finished already: cluster {cluster} has its result, and is at revision {revision}; nothing was changed"
+                "this recovery has already finished: cluster {cluster} holds the recovered data, and is \
+                 at revision {revision}; nothing was changed"
             );
             return Ok(Exit::Ok);
         }
@@ -108,7 +112,8 @@ impl Recover {
         eprintln!("{STAY_STOPPED}");
         if !self.yes && !confirm(invocation).await? {
             eprintln!(
-                "nothing was changed; to make a new cluster from this result without being asked, add --yes"
+                "nothing was changed\n\
+                 hint: to create the new cluster without a confirmation prompt, add --yes"
             );
             return Ok(Exit::Failed);
         }
@@ -119,7 +124,7 @@ impl Recover {
             other.close().await;
         }
         let (cluster, revision) = restored?;
-        eprintln!("recovered: cluster {cluster} takes writes, from revision {revision} on");
+        eprintln!("recovered: cluster {cluster} accepts writes, starting at revision {revision}");
         Ok(Exit::Ok)
     }
 }
@@ -159,7 +164,7 @@ async fn confirm(invocation: &Invocation) -> anyhow::Result<bool> {
     if invocation.source == Source::Script || !stdin().is_terminal() {
         return Ok(false);
     }
-    eprintln!("Make a new cluster from this result? Type yes to go on.");
+    eprintln!("Create a new cluster from this result? Type yes to continue.");
     let answer = tokio::task::spawn_blocking(|| stdin().lines().next().transpose()).await??;
     Ok(answer.is_some_and(|answer| answer.trim() == "yes"))
 }

@@ -25,7 +25,7 @@ pub(super) struct Place {
     /// The priority of these proposers; a higher number is preferred, and the default is 0
     #[arg(long, value_name = "N", group = "how")]
     priority: Option<u32>,
-    /// Undo earlier changes, so that the cluster files count again
+    /// Undo earlier changes, so that the settings in the cluster files apply again
     #[arg(long, group = "how", conflicts_with_all = ["site", "priority"])]
     reset: bool,
     /// Output format
@@ -101,7 +101,7 @@ pub(super) struct MoveLeader {
 fn proposer(text: &str) -> Result<ProposerId, String> {
     match parse_node(text)? {
         NodeId::Proposer(id) => Ok(id),
-        other => Err(format!("{other} is no proposer, and only proposers lead")),
+        other => Err(format!("{other} is not a proposer, and only a proposer can be the leader")),
     }
 }
 
@@ -114,7 +114,7 @@ impl MoveLeader {
             moved => moved?,
         };
         match before == after {
-            true => eprintln!("nothing to do: {after} leads already"),
+            true => eprintln!("nothing to do: {after} is already the leader"),
             false => eprintln!("done: {after} has taken over from {before}"),
         }
 
@@ -122,7 +122,8 @@ impl MoveLeader {
         let best = cluster.proposers.keys().max_by_key(|id| placement.priority(**id));
         if let Some(best) = best.filter(|best| placement.priority(**best) > placement.priority(after)) {
             eprintln!(
-                "{best} has a higher priority, and takes the lead back while it is healthy: see `synod admin place`"
+                "{best} has a higher priority, and will become the leader again while it is healthy; \
+                 change priorities with `synod admin place`"
             );
         }
         Ok(Exit::Ok)

@@ -35,14 +35,15 @@ impl Top {
     /// Draws until the user quits or a signal arrives.
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         if !io::stdout().is_terminal() {
-            let advice = "`synod top` draws on a terminal, and standard output is none; `synod status` prints how the cluster is";
+            let advice = "`synod top` needs a terminal, but standard output isn't one\n\
+                 hint: use `synod status` instead";
             fail("synod", anyhow!(advice).as_ref());
             return Ok(Exit::Usage);
         }
         let mut stop = Shutdown::listen()?;
         let monitor = Monitor::start(invocation.cluster.to_cluster());
         // A panic restores the terminal too.
-        let mut terminal = ratatui::try_init().context("this terminal can't be drawn on")?;
+        let mut terminal = ratatui::try_init().context("cannot initialize the terminal")?;
         let (input, reader) = input();
         let ended = stop.run_until_requested(show(&mut terminal, &monitor, input)).await;
         // The reader thread must end first, or it would consume the prompt's next input.

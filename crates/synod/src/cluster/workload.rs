@@ -12,32 +12,31 @@ use crate::exit::Exit;
 use crate::invocation::Invocation;
 use crate::output::Format;
 
-const ENDS: &str = "\
-Ctrl-C ends it early; a second one at once. Exits with 1 if an answer was wrong, with 3 if no call was answered, or a key couldn't \
-be read back.";
+const ENDS: &str = "Ctrl-C stops the load and checks the keys; a second Ctrl-C exits immediately. The exit code is 1 if \
+     a response was wrong, and 3 if no request was answered or a key couldn't be read back.";
 
 /// Generate load, measure throughput and latency, and check every reply.
 ///
-/// Each client has one call in flight and works on keys of its own, so that it knows what each
-/// answer may be. At the end every key is read back, compared with what was acknowledged, and
+/// Each client has one request in flight and uses its own keys, so it knows which responses are
+/// valid. At the end every key is read back, compared with what was acknowledged, and
 /// removed.
 #[derive(Debug, Args)]
 #[command(after_help = ENDS)]
 pub(crate) struct Workload {
-    /// Logical clients, each with one call in flight
+    /// Logical clients, each with one request in flight
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     clients: u32,
-    /// Sessions, each with connections of its own, that the clients share; 0: one for 64 clients,
-    /// at least 4
+    /// Number of sessions that the clients share, each with its own connections. 0 means one per 64
+    /// clients, and at least 4
     #[arg(long, default_value_t = 0)]
     sessions: u32,
     /// Duration of the load, in seconds or with a unit, such as 5m
     #[arg(long, default_value_t = 10, value_parser = duration::seconds(1..=86_400))]
     seconds: u64,
-    /// Stop earlier, after this many answered calls
+    /// Stop earlier, after this many answered requests
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     calls: Option<u64>,
-    /// Percent of puts. Shares that you name and that make 100 are the whole mix [default: 50]
+    /// Percent of puts. If the given percentages add up to 100, the others are 0 [default: 50]
     #[arg(long)]
     put: Option<u8>,
     /// Percent of gets [default: 40]
@@ -46,10 +45,10 @@ pub(crate) struct Workload {
     /// Percent of deletes [default: 10]
     #[arg(long)]
     delete: Option<u8>,
-    /// Keys in all; each client has at least one
+    /// Total number of keys; each client has at least one
     #[arg(long, default_value_t = 1_000)]
     keys: u32,
-    /// Bytes of a value, at least 16
+    /// Size of each value in bytes, at least 16
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(16..))]
     value_bytes: u32,
     /// Seed of the choice of operations and keys
@@ -80,15 +79,19 @@ impl Workload {
         let Workload { put, get, delete, value_bytes, .. } = *self;
         ensure!(
             u64::from(value_bytes) <= limit,
-            "--value-bytes {value_bytes} is more than this cluster's limit of {limit}; nothing was done; `synod admin limit \
-             --value-bytes` raises that, up to 4 MiB"
+            "--value-bytes {value_bytes} is more than this cluster's limit of {limit}; nothing was done\n\
+             hint: `synod admin limit --value-bytes` raises the limit, up to 4 MiB"
         );
         let sum = |shares: [u8; 3]| shares.map(u32::from).iter().sum::<u32>();
         let named = [put, get, delete].map(Option::unwrap_or_default);
         let usual = [put.unwrap_or(50), get.unwrap_or(40), delete.unwrap_or(10)];
-        let [put, get, _] = [named, usual].into_iter().find(|shares| sum(*shares) == 100).with_context(|| {
-            format!("the shares that you name with --put, --get and --delete add up to {}, not to 100; nothing was done", sum(named))
-        })?;
+        let [put, get, _] =
+            [named, usual].into_iter().find(|shares| sum(*shares) == 100).with_context(|| {
+                format!(
+                    "the percentages of --put, --get and --delete add up to {}, not to 100; nothing was done",
+                    sum(named)
+                )
+            })?;
         Ok(Mix { put, get })
     }
 
@@ -138,9 +141,9 @@ async fn until_stopped<W: Future<Output = Summary>>(
         return Ok(summary);
     }
     drop(ask);
-    eprintln!("stops: reads its keys back and removes them; Ctrl-C again stops at once");
+    eprintln!("stopping: checking and removing the workload's keys; press Ctrl-C again to exit immediately");
     let summary = stop.run_until_requested(work).await;
-    summary.context("stopped at once: keys may be left whose names begin with workload/")
+    summary.context("interrupted: keys with the prefix workload/ may be left behind")
 }
 
 async fn run(

@@ -12,9 +12,9 @@ use crate::output::Format;
 
 /// Campaign in an election and lead until stopped; or print each leader
 ///
-/// One candidate leads; the others wait in the order in which they came. If the leader's machine
+/// One candidate leads; the others wait in the order of their arrival. If the leader's machine
 /// dies or is cut off, the next one leads after the time to live. A leader whose key or lease is
-/// removed, or whose lease can't be renewed in time, ends with exit code 1.
+/// removed, or whose lease can't be renewed in time, exits with code 1.
 #[derive(Debug, Args)]
 pub(crate) struct Elect {
     /// The election

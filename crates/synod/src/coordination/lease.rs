@@ -57,7 +57,7 @@ enum Step {
 /// Parses a lease id in hexadecimal, as it is printed.
 pub(crate) fn parse_lease(text: &str) -> Result<LeaseId, String> {
     let number = u64::from_str_radix(text, 16).ok().and_then(NonZeroU64::new);
-    number.map(LeaseId).ok_or_else(|| format!("`{text}` is no lease: `synod lease list` shows them"))
+    number.map(LeaseId).ok_or_else(|| format!("`{text}` is not a lease ID; `synod lease list` shows the IDs"))
 }
 
 impl Lease {
@@ -107,7 +107,7 @@ impl Lease {
 /// Renews a lease. Ends only with an error.
 async fn keep(client: &Client, lease: LeaseId) -> anyhow::Result<()> {
     let Some(found) = until_answered(|| client.granted(lease)).await? else {
-        bail!("there is no lease {lease}: it has ended, or never was");
+        bail!("there is no lease {lease}: it has ended, or never existed");
     };
     let leases = [lease];
     while until_answered(|| client.renew(&leases)).await?.is_empty() {
@@ -131,7 +131,9 @@ where
             answer => return answer,
         }
         if !std::mem::replace(&mut has_reported, true) {
-            eprintln!("the cluster takes no renewal: tries again until it does; `synod status` says why");
+            eprintln!(
+                "cannot renew the lease, and will keep retrying; run `synod status` to check the cluster"
+            );
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }

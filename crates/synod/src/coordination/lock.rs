@@ -30,7 +30,7 @@ const EXIT_LOCK_LOST: u8 = 75;
 /// Time for the command to restore the terminal after Ctrl-Z, as editors do.
 const TERMINAL_RESTORE_DELAY: Duration = Duration::from_millis(100);
 
-/// Run a command on one machine at a time: wait for a lock, run it, pass the lock on
+/// Run a command on one machine at a time: acquire a lock, run the command, release the lock
 ///
 /// Waiters get the lock in FIFO order. However this program ends, the command and all its
 /// descendants end before the lock is released. If this machine dies or is cut off, the lock is
@@ -47,10 +47,10 @@ pub(crate) struct Lock {
     /// Time to live of the lock's lease, in seconds or with a unit, such as 5m
     #[arg(long, value_name = "TIME", default_value_t = 10, value_parser = duration::seconds(1..=86_400))]
     ttl: u64,
-    /// If somebody else has the lock, end at once with exit code 73
+    /// If the lock is held, exit immediately with code 73
     #[arg(long, short = 'n', conflicts_with = "wait")]
     no_wait: bool,
-    /// Wait at most this long, such as 30s; then end with exit code 73
+    /// Wait at most this long, such as 30s; then exit with code 73
     #[arg(long, short = 'w', value_name = "TIME", value_parser = duration::parse)]
     wait: Option<Duration>,
     /// The command and its arguments
@@ -69,14 +69,15 @@ impl Lock {
                     SignalAction::Stop => return Ok(Exit::Failed),
                     SignalAction::End(signal) => return Ok(Exit::Signal(signal)),
                     SignalAction::Suspend => {
-                        eprintln!("\nstopped: the position in the lock's queue is lost within {} s", self.ttl);
+                        eprintln!("\nsuspended: unless you resume it, this command loses its place in the \
+                             lock's queue within {} s", self.ttl);
                         signals::suspend();
                     }
                 },
             }
         };
         let Some((lease, ticket)) = acquired else {
-            eprintln!("somebody else has the lock {}; the command was not run", self.name);
+            eprintln!("another client holds the lock {}; the command was not run", self.name);
             return Ok(Exit::Of(EXIT_LOCK_BUSY));
         };
         eprintln!("locked, fencing token {}", ticket.made);
@@ -88,7 +89,8 @@ impl Lock {
             && let Err(error) = lease.revoke().await
         {
             eprintln!(
-                "the command has ended, but the lock may be held for up to {} s more: {error}",
+                "the command has finished, but releasing the lock failed, so it may stay held for up to \
+                 {} s: {error}",
                 self.ttl
             );
         }
@@ -155,28 +157,33 @@ impl Lock {
         match outcome {
             Some(Outcome::Ended { code, left_others }) => {
                 if left_others {
-                    eprintln!("the command left processes behind: they were ended with the lock");
+                    eprintln!(
+                        "the command left processes behind, which were terminated before the lock was \
+                         released"
+                    );
                 }
                 Ok(Exit::Of(code))
             }
             Some(Outcome::Lost) => {
                 eprintln!(
-                    "the lock is lost, since its lease couldn't be renewed within {} s: the command was killed",
+                    "the lock was lost, because its lease couldn't be renewed within {} s; the command \
+                     was killed",
                     self.ttl
                 );
                 Ok(Exit::Of(EXIT_LOCK_LOST))
             }
             Some(Outcome::Removed) => {
                 eprintln!(
-                    "the lock is lost, since its key, its lease or the right to the key was removed: the command was killed"
+                    "the lock was lost, because its key, its lease or the permission for the key was \
+                     removed; the command was killed"
                 );
                 Ok(Exit::Of(EXIT_LOCK_LOST))
             }
             Some(Outcome::NotRun(why)) => {
-                bail!("cannot run {:?}; the lock is free again: {why}", self.command[0])
+                bail!("cannot run {:?}, so the lock was released: {why}", self.command[0])
             }
             None => {
-                eprintln!("the process that guards the command has died: the command was killed");
+                eprintln!("the process that supervises the command has died; the command was killed");
                 Ok(Exit::Of(EXIT_LOCK_LOST))
             }
         }
@@ -188,8 +195,8 @@ async fn suspend(guard: &Guard, left: impl Fn() -> Duration) {
     sleep(TERMINAL_RESTORE_DELAY).await;
     tree::stop(guard.pid);
     eprintln!(
-        "\nstopped, and the command too. Nobody renews the lock: go on (`fg`) within {:.1} s, or the command is \
-         killed and the lock passes on",
+        "\nsuspended, together with the command. The lock isn't being renewed: resume with `fg` within \
+         {:.1} s, or the command is killed and the lock is released",
         left().saturating_sub(guard::POLL_INTERVAL).as_secs_f64()
     );
     signals::suspend();

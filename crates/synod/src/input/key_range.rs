@@ -38,7 +38,12 @@ impl KeyRangeArgs {
         let typed = self.keys.as_deref().unwrap_or_default();
         let mut keys = match &self.prefix {
             Some(Some(prefix)) => {
-                ensure!(self.keys.is_none(), Usage(format!("`{prefix}` or `{typed}`? Name one prefix")));
+                ensure!(
+                    self.keys.is_none(),
+                    Usage(format!(
+                        "two prefixes were given, `{prefix}` and `{typed}`, but only one is allowed"
+                    ))
+                );
                 KeyRange::prefix(text::unescape(prefix)?)
             }
             Some(None) => KeyRange::prefix(text::unescape(typed)?),
@@ -54,7 +59,14 @@ impl KeyRangeArgs {
     pub(crate) fn named_keys(&self) -> anyhow::Result<KeyRange> {
         let words = [&self.keys, self.prefix.as_ref().unwrap_or(&None), &self.from, &self.to];
         let shortest = words.into_iter().flatten().map(String::len).min();
-        ensure!(shortest > Some(0), Usage("which keys? `..` is all of them; nothing was done".into()));
+        ensure!(
+            shortest > Some(0),
+            Usage(
+                "no keys were specified; nothing was done\n\
+             hint: give a prefix, a range FROM..TO, or `..` for all keys"
+                    .into()
+            )
+        );
         self.keys()
     }
 
@@ -83,8 +95,8 @@ fn narrow(keys: &mut KeyRange, from: &str, to: &str) -> anyhow::Result<()> {
     ensure!(
         !keys.is_empty(),
         Usage(format!(
-            "there is nothing from {:?} up to {:?}: the second must come later in the alphabet \
-             (two dots in a name are written \\x2e\\x2e)",
+            "the range from {:?} to {:?} is empty, because its end doesn't sort after its start\n\
+             hint: if the two dots are part of a key, write them as \\x2e\\x2e",
             text::escape(&keys.first),
             text::escape(keys.end.as_deref().unwrap_or_default())
         ))

@@ -18,18 +18,20 @@ pub(crate) fn parse(text: &str) -> Result<Moment, String> {
     if let Some(number) = text.to_lowercase().strip_prefix("etcd:") {
         let own = number.trim().parse::<u64>().ok().and_then(|etcds| etcds.checked_sub(1));
         return Ok(Moment::Revision(Revision(
-            own.ok_or("etcd's revisions are whole numbers from 1, as in etcd:7")?,
+            own.ok_or("an etcd revision must be a positive integer, as in etcd:7")?,
         )));
     }
     let text = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
     let time = text.parse::<Timestamp>().or_else(|_| {
-        let local = text
-            .parse::<DateTime>()
-            .or(Err("write a revision, one of etcd's such as etcd:7, or a time such as '2026-12-24 09:30' or 2026-12-24T08:30:15Z"))?;
+        let local = text.parse::<DateTime>().or(Err(
+            "expected a revision, an etcd revision such as etcd:7, or a time such as '2026-12-24 \
+                 09:30' or 2026-12-24T08:30:15Z",
+        ))?;
         TimeZone::system()
             .to_ambiguous_timestamp(local)
             .unambiguous()
-            .or(Err("the clocks were changed then: add the offset, such as +01:00"))
+            .or(Err("this local time is ambiguous or doesn't exist, because the clocks were changed; add a \
+                 UTC offset such as +01:00"))
     })?;
     Ok(Moment::Time(u64::try_from(time.as_microsecond()).unwrap_or(0)))
 }
@@ -40,7 +42,8 @@ pub(crate) fn revision(moment: Option<Moment>) -> anyhow::Result<Option<Revision
         None | Some(Moment::Latest) => Ok(None),
         Some(Moment::Revision(revision)) => Ok(Some(revision)),
         Some(Moment::Time(_)) => bail!(Usage(
-            "only an archive is read by time: add --backup DIR, or name a revision from `synod log KEY`"
+            "only an archive can be read at a point in time\n\
+             hint: add --backup DIR, or give a revision from `synod log KEY`"
                 .into()
         )),
     }

@@ -16,7 +16,7 @@ pub(crate) fn reader(input: impl Read) -> impl Read {
 /// Decodes UTF-8, and strips a byte order mark. `first` is the line number of the first line, for
 /// error messages.
 pub(crate) fn decode(bytes: &[u8], first: usize) -> Result<&str, Usage> {
-    let not_utf8 = |line| Usage(format!("line {line} isn't UTF-8: save the file as UTF-8"));
+    let not_utf8 = |line| Usage(format!("line {line} isn't valid UTF-8\nhint: save the file as UTF-8"));
     // Reject UTF-16 and UTF-32. ASCII text in those encodings would pass as valid UTF-8, but it has
     // a zero among its first two bytes.
     if bytes.iter().take(2).any(|byte| *byte == 0) {
@@ -65,12 +65,13 @@ pub(crate) fn check_quotes(typed: &str, quotes: &[char]) -> Result<(), Usage> {
     };
 
     if is_enclosed(&['\u{201c}', '\u{201e}', '\u{2018}'], &['\u{201d}', '\u{201c}', '\u{2019}', '"']) {
-        let advice = "use \"straight quotes\"; if the marks belong to the word, put those around it";
-        return Err(Usage(format!("a word stands in typographic quotation marks: {advice}")));
+        let advice =
+            "use \"straight quotes\"; if the marks are part of the word, put straight quotes around them";
+        return Err(Usage(format!("a word is enclosed in typographic quotation marks\nhint: {advice}")));
     }
     if !quotes.contains(&'\'') && is_enclosed(&['\''], &['\'']) {
-        let advice = "if the ' belongs to it, put those around it";
-        return Err(Usage(format!("only \"double quotes\" enclose a word; {advice}")));
+        let advice = "use \"double quotes\"; if the ' is part of the word, put double quotes around it";
+        return Err(Usage(format!("single quotes can't enclose a word here\nhint: {advice}")));
     }
 
     let word = typed.split(char::is_whitespace).next().unwrap_or_default();
@@ -80,7 +81,7 @@ pub(crate) fn check_quotes(typed: &str, quotes: &[char]) -> Result<(), Usage> {
         && !quoted.starts_with("'\"")
     {
         let advice = r#"write it like "{\"a\":1}""#;
-        return Err(Usage(format!("a word looks like JSON, and would lose its quotes: {advice}")));
+        return Err(Usage(format!("a word looks like JSON, and would lose its quotes\nhint: {advice}")));
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::exit::Exit;
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(crate) struct Condition {
-    /// Only if the key isn't there; otherwise do nothing, and end with exit code 1
+    /// Only if the key doesn't exist; otherwise do nothing, and exit with code 1
     #[arg(long, conflicts_with_all = ["if_value", "if_revision", "if_version"])]
     if_absent: bool,
     /// Only if the key has this value
@@ -66,25 +66,25 @@ pub(crate) async fn change_if(
 
     match (revision, seen.as_ref().map(|seen| &seen.steps[..])) {
         (Some(revision), _) => eprintln!("ok, revision {revision}"),
-        _ if held => eprintln!("it wasn't there"),
+        _ if held => eprintln!("the key didn't exist"),
         (None, Some([StepResult::Read(found)])) => {
             eprintln!("nothing was done: {}", describe_mismatch(found.first(), &predicates))
         }
-        (None, _) => eprintln!("nothing was done: it has another version"),
+        (None, _) => eprintln!("nothing was done: the key has a different version"),
     }
     Ok((if held { Exit::Ok } else { Exit::Failed }, revision))
 }
 
 /// Explains why the conditions don't hold for the key that was `found`.
 fn describe_mismatch(found: Option<&KeyValue>, predicates: &[Predicate<Bytes>]) -> String {
-    let Some(KeyValue { record, .. }) = found else { return "it isn't there".into() };
+    let Some(KeyValue { record, .. }) = found else { return "the key doesn't exist".into() };
     let KeyMetadata { modified, version, .. } = record.stamp;
     let other = predicates.iter().find_map(|predicate| match predicate {
-        Predicate::Value(_, value) if *value != record.value => Some("it has another value".into()),
+        Predicate::Value(_, value) if *value != record.value => Some("the key has a different value".into()),
         Predicate::Modified(_, revision) if *revision != modified => {
-            Some(format!("it was set by revision {modified}"))
+            Some(format!("the key was last modified at revision {modified}"))
         }
         _ => None,
     });
-    other.unwrap_or_else(|| format!("it has version {version}"))
+    other.unwrap_or_else(|| format!("the key has version {version}"))
 }

@@ -249,7 +249,7 @@ impl Progress {
         let (_running, stopped) = mpsc::channel();
         std::thread::spawn(move || {
             while stopped.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
-                eprintln!("reading: {} keys so far", counted.load(Ordering::Relaxed));
+                eprintln!("scanning: {} keys so far", counted.load(Ordering::Relaxed));
             }
         });
         Progress { keys, _running }

@@ -32,18 +32,18 @@ const WINDOW_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=200);
 /// The interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Put the keys of an export: to copy, move or compare prefixes and clusters
+/// Import the keys of an export, to copy, move or compare prefixes and clusters
 ///
 /// It reads what `synod list --output json`, `consul kv export` and `etcdctl get -w json` write.
 ///
 /// All input is read into memory and checked first. Then each key is a put of its own, with a new
-/// revision and without a lease. Other keys stay. If it is interrupted, run it again.
+/// revision and without a lease. Other keys are unchanged. If it is interrupted, run it again.
 #[derive(Debug, Args)]
 pub(crate) struct Import {
     /// The file, or - for standard input: JSON objects with `key`, and `value` or `value_base64`
     #[arg(default_value = "-")]
     file: PathBuf,
-    /// Which program wrote the file [default: as the fields of its objects show]
+    /// Which program wrote the file [default: detected from the fields]
     #[arg(long, value_name = "PROGRAM", value_enum)]
     from: Option<Source>,
     /// Remove this prefix from each key; all keys must have it
@@ -107,7 +107,9 @@ impl Import {
         let mut input = Vec::new();
         if self.file == Path::new("-") {
             let stdin = invocation.input().ok().filter(|stdin| !stdin.is_terminal());
-            let stdin = stdin.context("which keys? Name a file that `synod list --output json` wrote")?;
+            let stdin = stdin.context(
+                "no input was given\nhint: name a file that `synod list --output json` wrote, or pipe it in",
+            )?;
             utf8::reader(stdin).read_to_end(&mut input).context("cannot read standard input")?;
         } else {
             let read = File::open(&self.file).and_then(|file| utf8::reader(file).read_to_end(&mut input));
@@ -125,7 +127,7 @@ impl Import {
         let mut entries = Entries::new();
         let notes = formats::read(utf8::decode(input, 1)?, self.from, |Entry { key, value }| {
             let Some(rest) = key.strip_prefix(&strip[..]) else {
-                bail!("{} doesn't begin with {}, as --strip-prefix says", name(&key), name(&strip))
+                bail!("{} doesn't begin with {}, which --strip-prefix requires", name(&key), name(&strip))
             };
             let new = [&add[..], rest].concat();
 
@@ -135,12 +137,12 @@ impl Import {
                     "value",
                     value.len(),
                     limits.value_bytes,
-                    ": `synod admin limit --value-bytes` raises that, up to 4 MiB",
+                    " (`synod admin limit --value-bytes` raises the limit, up to 4 MiB)",
                 ),
             ] {
                 ensure!(
                     bytes as u64 <= max,
-                    "the {what} of {} has {bytes} bytes, and this cluster takes {max}{remedy}",
+                    "the {what} of {} has {bytes} bytes, but this cluster's limit is {max}{remedy}",
                     name(&key)
                 );
             }
@@ -195,6 +197,8 @@ async fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + 
     }
 
     let Some((key, error)) = failed else { return Ok(()) };
-    Err(error)
-        .context(format!("{done} of {all} keys are {verb}, and it may be run again; for {}", name(&key)))
+    Err(error).context(format!(
+        "only {done} of {all} keys are {verb} (it is safe to run the import again); failed at {}",
+        name(&key)
+    ))
 }

@@ -11,7 +11,7 @@ use crate::output::Format;
 /// Add to a counter atomically, and print the sum. The key keeps its lease
 #[derive(Debug, Args)]
 pub(crate) struct Incr {
-    /// The counter: a key whose value is a whole number. One that isn't there counts as 0
+    /// The counter: a key whose value is an integer. A missing key counts as 0
     key: String,
     /// The amount to add
     #[arg(default_value_t = 1, allow_negative_numbers = true)]

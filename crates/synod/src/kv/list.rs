@@ -108,7 +108,8 @@ impl List {
             // The reader would take its parts for two other keys.
             ensure!(
                 !found.key.contains(&0),
-                "the key {} has a zero byte: use --keys",
+                "the key {} contains a zero byte, which would be mistaken for a separator\n\
+                 hint: use --keys instead",
                 text::escape(&found.key)
             );
             output::print(&[&found.key[..], b"\0"].concat());
@@ -125,7 +126,9 @@ impl List {
         if let Ok(Some(_)) =
             invocation.client().list(KeyRange::prefix(prefix)).keys_only().limit(1).next().await
         {
-            eprintln!("{typed} was taken as FROM..TO; for the keys with this prefix, add --prefix");
+            eprintln!(
+                "{typed} was read as a range FROM..TO; to list the keys with this prefix, add --prefix"
+            );
         }
     }
 }

@@ -48,7 +48,7 @@ impl Log {
             .take(self.limit)
             .for_each(|(time_us, event)| self.print(recovery_target::show(*time_us), event));
         if forgotten > Revision::ZERO && changes.len() <= self.limit {
-            eprintln!("changes up to revision {forgotten} are forgotten");
+            eprintln!("changes up to revision {forgotten} are no longer in the history");
         }
         if changes.is_empty() {
             eprintln!("not found");

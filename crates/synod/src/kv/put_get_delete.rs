@@ -51,8 +51,8 @@ pub(crate) struct Put {
     output: Format,
     /// The key
     key: String,
-    /// The value; read from standard input, any bytes, if it isn't given. One that looks like a
-    /// --flag must follow `--`
+    /// The value [default: the bytes of standard input]. A value that looks like a --flag
+    /// must follow `--`
     #[arg(allow_hyphen_values = true)]
     value: Option<String>,
 }
@@ -83,7 +83,7 @@ pub(crate) struct Get {
     /// Read a backup, or an archive's directory; needs no cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["stale", "wait", "until"])]
     backup: Option<PathBuf>,
-    /// Wait at most this long, such as 30s, for the key to exist; then end with exit code 1
+    /// Wait at most this long, such as 30s, for the key to exist; then exit with code 1
     #[arg(long, value_name = "TIME", value_parser = duration::parse, conflicts_with_all = ["stale", "revision"])]
     wait: Option<Duration>,
     /// Wait until the key has this value; without --wait, for as long as it takes
@@ -142,7 +142,7 @@ impl Put {
             // within seconds.
             match slot_trace(&invocation.cluster, answer.slot, watch, Some(answered_us)).await {
                 Ok(trace) => println!("{}", trace.to_string().trim_end()),
-                Err(error) => eprintln!("the put is done, but can't be explained: {error}"),
+                Err(error) => eprintln!("the put succeeded, but its trace is unavailable: {error}"),
             }
         }
         Ok(Exit::Ok)
@@ -152,6 +152,11 @@ impl Put {
 impl Get {
     /// The clap ids of the flags that conflict with `--prefix`.
     const ONE_KEY_FLAGS: [&str; 4] = ["stale", "wait", "until", "verbose"];
+
+    /// Whether the command waits for the key, also through an outage.
+    pub(crate) fn waits(&self) -> bool {
+        self.wait.is_some() || self.until.is_some()
+    }
 
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         if self.prefix {
@@ -220,7 +225,7 @@ impl Get {
             return Ok(Exit::Failed);
         };
         if !self.is_wanted(&record) {
-            eprintln!("it still has another value");
+            eprintln!("timed out: the key still has a different value");
             return Ok(Exit::Failed);
         }
 
@@ -296,7 +301,7 @@ impl Delete {
         let answer = client.delete(key).await?;
         self.output.receipt(&json!({ "deleted": u64::from(answer.value.is_some()) }));
         let Some(revision) = answer.value else {
-            eprintln!("it wasn't there, slot {}", answer.slot);
+            eprintln!("the key didn't exist, slot {}", answer.slot);
             return Ok(Exit::Failed);
         };
         eprintln!("deleted, slot {}, revision {revision}", answer.slot);
@@ -329,8 +334,11 @@ async fn delete_all(client: &Client, mut keys: KeyRange, output: Format) -> anyh
         let part = KeyRange { first: keys.first, end: batch_end.clone() };
         let began = std::time::Instant::now();
         let ended = client.txn(Txn::new().then(Action::Delete(part))).await;
-        let committed =
-            ended.with_context(|| format!("{deleted} of {all} keys are deleted; try again"))?.value;
+        let committed = ended
+            .with_context(|| {
+                format!("only {deleted} of {all} keys were deleted (run the command again for the rest)")
+            })?
+            .value;
         if let Some([StepResult::Deleted(count)]) = committed.seen.as_ref().map(|seen| &seen.steps[..]) {
             deleted += count;
         }

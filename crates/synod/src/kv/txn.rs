@@ -19,20 +19,20 @@ use crate::output::{Format, object, print_json};
 
 const LINES: &str = "\
 Lines:
-  if KEY = VALUE               also != < >; none holds for a key that isn't there
-  if version KEY = 3           how often it was set since it was made; 0 if it isn't there
-  if modified KEY = 17         the revision that set it; `created`: the one that made it
+  if KEY = VALUE               also != < >; all are false for a missing key
+  if version KEY = 3           number of puts since the key was created; 0 if it is missing
+  if modified KEY = 17         revision of the last put; `created` is that of the first
   if absent KEY
   if present KEY
-  then put KEY VALUE           done if every condition holds
+  then put KEY VALUE           runs if every condition holds
   then delete KEY
   then get KEY
   then list PREFIX|FROM..TO    `then delete-all PREFIX|FROM..TO` removes them
-  else ...                     done if a condition doesn't hold
+  else ...                     runs if a condition doesn't hold
 
-Words with spaces stand in \"double quotes\"; \\xNN is any byte; # begins a comment.
+Put words with spaces in \"double quotes\"; \\xNN is any byte; # begins a comment.
 
-Exit code 1 if a condition didn't hold, 2 if a line can't be understood.";
+Exit code 1 if a condition didn't hold, 2 if a line can't be parsed.";
 
 /// Run an atomic transaction: one list of steps if all conditions hold, otherwise another.
 #[derive(Debug, Args)]
@@ -60,7 +60,9 @@ impl TxnCommand {
             }
             Some(steps) => steps.iter().for_each(|done| print(done, self.output)),
             None => eprintln!(
-                "what was read is lost: it is more than the 8 MiB of an answer, or the learner that knew it has stopped; read it with `synod list`"
+                "the transaction ran, but the results of its reads are unavailable: they exceed the 8 \
+                 MiB limit of a response, or the learner that had them has stopped\n\
+                 hint: read the keys with `synod list`"
             ),
         }
         let held_words = if held { "the conditions held" } else { "a condition didn't hold" };
@@ -112,7 +114,7 @@ fn parse(lines: &str) -> anyhow::Result<Txn> {
     for (number, line) in utf8::lines(lines, is_in_quotes).into_iter().enumerate() {
         add_commented(&mut txn, line).with_context(|| {
             format!(
-                "line {} ({}) can't be understood; nothing was done (`synod txn --help` shows how)",
+                "cannot parse line {} ({}), so nothing was done (see `synod txn --help`)",
                 number + 1,
                 text::excerpt(line)
             )
@@ -120,7 +122,8 @@ fn parse(lines: &str) -> anyhow::Result<Txn> {
     }
     if txn == Txn::new() {
         bail!(
-            "there is nothing to do: write lines such as `then put KEY VALUE` (`synod txn --help` shows all)"
+            "the transaction has no steps\n\
+             hint: write lines such as `then put KEY VALUE`; `synod txn --help` shows the syntax"
         );
     }
     Ok(txn)
@@ -145,7 +148,7 @@ fn add(txn: &mut Txn, line: &str) -> anyhow::Result<()> {
         }
         "then" => txn.then.push(Step::Do(action(rest)?)),
         "else" => txn.otherwise.push(Step::Do(action(rest)?)),
-        _ => bail!("it must begin with `if`, `then` or `else`"),
+        _ => bail!("a line must begin with `if`, `then` or `else`"),
     }
     Ok(())
 }
@@ -171,16 +174,18 @@ fn condition(words: &[Vec<u8>]) -> anyhow::Result<(Vec<u8>, Predicate<Bytes>)> {
         [key, is, value] => (key, Predicate::Value(comparison(is)?, value.clone().into())),
         [what, key, is, number] => {
             let (is, number) = (comparison(is)?, text::excerpt(&text::escape(number)));
-            let number: u64 = number.parse().with_context(|| format!("{number:?} is no number"))?;
+            let number: u64 = number.parse().with_context(|| format!("{number:?} is not a number"))?;
             let test = match &what[..] {
                 b"version" => Predicate::Version(is, number),
                 b"created" => Predicate::Created(is, Revision(number)),
                 b"modified" => Predicate::Modified(is, Revision(number)),
-                _ => bail!("only `version`, `created` and `modified` are numbers of a key"),
+                _ => bail!("only `version`, `created` and `modified` can be compared with a number"),
             };
             (key, test)
         }
-        _ => bail!("a condition is like `absent KEY`, `present KEY`, `KEY = VALUE` or `version KEY = 3`"),
+        _ => bail!(
+            "expected a condition such as `absent KEY`, `present KEY`, `KEY = VALUE` or `version KEY = 3`"
+        ),
     };
     Ok((key.clone(), test))
 }
@@ -196,16 +201,16 @@ fn comparison(word: &[u8]) -> anyhow::Result<Comparison> {
 }
 
 fn action(words: &[String]) -> anyhow::Result<Action<Bytes>> {
-    let [what, key, rest @ ..] = words else { bail!("it lacks a step, or its key") };
+    let [what, key, rest @ ..] = words else { bail!("the step or its key is missing") };
     let one = || text::unescape(key).map(KeyRange::one);
     Ok(match (&what[..], rest) {
         ("put", [value]) => Action::put(text::unescape(key)?, text::unescape(value)?),
-        ("put", _) => bail!("`put` needs a key and a value; a value with spaces stands in double quotes"),
+        ("put", _) => bail!("`put` needs a key and a value; enclose a value with spaces in double quotes"),
         ("delete", []) => Action::Delete(one()?),
         ("get", []) => Action::Read(one()?),
         ("delete-all", []) => Action::Delete(key_range::parse(key)?),
         ("list", []) => Action::Read(key_range::parse(key)?),
-        _ => bail!("a step is put, get, delete, list or delete-all, with one key"),
+        _ => bail!("expected put, get, delete, list or delete-all, followed by one key"),
     })
 }
 
@@ -248,19 +253,19 @@ mod tests {
     #[test]
     fn a_syntax_error_is_reported_with_its_line() {
         for (lines, why) in [
-            ("", "nothing to do"),
+            ("", "has no steps"),
             ("then put a b c", "double quotes"),
             ("then put a \"b # c", "isn't closed"),
             ("if a ~ b", "must be one of"),
-            ("if version a = x", "is no number"),
+            ("if version a = x", "is not a number"),
             ("if size a = 3", "only `version`"),
             ("then get a\nwhen a", "line 2 (when a)"),
             ("then get a\rwhen a", "line 2 (when a)"),
-            ("if a = 'x'", "only \"double quotes\""),
+            ("if a = 'x'", "single quotes can't"),
             ("then put a \u{201c}x\u{201d}", "typographic"),
             ("then put a {\"b\":1}", "JSON"),
-            (&format!("when {}", "x".repeat(9_999))[..], "x...) can't"),
-            ("else frob a", "a step is"),
+            (&format!("when {}", "x".repeat(9_999))[..], "x...), so nothing"),
+            ("else frob a", "expected put, get"),
             ("then put \\q b", "write \\\\ for a backslash"),
         ] {
             let error = format!("{:#}", parse(lines).unwrap_err());

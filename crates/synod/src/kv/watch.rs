@@ -28,7 +28,7 @@ pub(crate) struct Watch {
     /// Begin with the first change after this revision, not with the next one
     #[arg(long, value_name = "N")]
     after: Option<u64>,
-    /// End after this many changes
+    /// Exit after this many changes
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     /// Output format
@@ -96,7 +96,7 @@ impl Watch {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| {
-                format!("cannot run {program:?}; the change of revision {} waits", event.revision)
+                format!("cannot run {program:?} for the change at revision {}", event.revision)
             })?;
         if let (Some(mut input), Some(record)) = (child.stdin.take(), &event.after) {
             // The command needn't read it.
@@ -105,7 +105,7 @@ impl Watch {
         let status = child.wait().await?;
         if !status.success() {
             bail!(
-                "{program:?} failed ({status}) for revision {}; go on with --after {}",
+                "{program:?} failed ({status}) for revision {}\nhint: resume the watch with --after {}",
                 event.revision,
                 event.revision.0 - 1
             );

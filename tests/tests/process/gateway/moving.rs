@@ -336,7 +336,7 @@ async fn a_snapshot_is_one_of_etcds_own() {
         (&["verify-backup", back.to_str().unwrap()][..], "1 leases, 3 users and 1 roles; logins are on"),
         (&["verify-backup", &format!("{data}/member/snap/db")], "only in etcd's WAL"),
         (&["get", "k1", "--backup", back.to_str().unwrap()], "changed"),
-        (&["restore", back.to_str().unwrap()], "the cluster takes writes"),
+        (&["restore", back.to_str().unwrap()], "the cluster accepts writes"),
     ] {
         let printed = operate(&new, line, "").await;
         assert!(printed.contains(words), "{line:?}: {printed}");

@@ -82,7 +82,7 @@ async fn i25_a_second_disaster_is_recovered_from_its_own_survivors_or_they_are_l
     let last = client(&daemons).put("since", "1").await.unwrap().value;
     assert_eq!(last, Revision(REVISION_BUMP + 3));
     for survivors in ["rescue.backup", "first"] {
-        says(&synod(&daemons, &format!("admin recover --yes {survivors}"), 0).await, &["finished already"]);
+        says(&synod(&daemons, &format!("admin recover --yes {survivors}"), 0).await, &["already finished"]);
     }
 
     until_held(&daemons, &A[..1]).await;
@@ -154,7 +154,7 @@ async fn a_finished_restore_is_told_from_one_that_was_followed_by_a_grant_and_fr
     synod(&daemons, "backup monday.backup", 0).await;
     start_anew(&mut daemons, "old").await;
     synod(&daemons, "restore monday.backup", 0).await;
-    says(&synod(&daemons, "restore monday.backup", 0).await, &["restored already"]);
+    says(&synod(&daemons, "restore monday.backup", 0).await, &["already restored"]);
     let refused = synod(&daemons, "admin recover --yes monday.backup", 1).await;
     says(&refused, &["which `synod restore` has loaded", "needs no recovery"]);
     client(&daemons).grant(Duration::from_secs(600)).await.unwrap();

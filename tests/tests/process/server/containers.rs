@@ -106,7 +106,7 @@ fn the_latest_backup_of_a_wiped_cluster_is_restored_only_by_name() {
 
     let server = start(scene, "synod-server", "--data-dir wiped --new-cluster");
     let (is_done, output) = synod(scene, "backup --keep 7 b");
-    assert!(is_done && output.contains("ahead of the cluster"), "{output}");
+    assert!(is_done && output.contains("higher than the cluster's"), "{output}");
     let (is_done, output) = synod(scene, "restore b/latest.backup");
     assert!(!is_done && output.contains(&good), "{output}");
     assert!(synod(scene, &format!("restore b/{good}")).0);

@@ -56,7 +56,7 @@ fn one_command_replaces_a_host_at_its_address_or_another() {
     expect(folder, &replace(4, 1), Err("nothing was changed"));
     write_file(folder, &[&at[0], &at[1], &at[3]]);
     let third = server(folder, 3, "new");
-    expect(folder, &replace(2, 3), Ok("done: members number 2"));
+    expect(folder, &replace(2, 3), Ok("done: membership version 2"));
     expect(folder, &replace(2, 3), Ok("nothing to do"));
 
     // The lost host returns with the file that it had.
@@ -68,7 +68,7 @@ fn one_command_replaces_a_host_at_its_address_or_another() {
 
     drop(second);
     let second = server(folder, 2, "new");
-    expect(folder, &format!("admin change --replace-host {}", at[1]), Ok("done: members number 3"));
+    expect(folder, &format!("admin change --replace-host {}", at[1]), Ok("done: membership version 3"));
 
     drop(first);
     expect(folder, "get a", Ok("kept"));
@@ -100,7 +100,7 @@ fn a_restore_names_a_dead_host_and_its_advice_works() {
 
     write_file(folder, &[&at[0], &at[1]]);
     let servers = [1, 2].map(|id| server(folder, id, "new"));
-    expect(folder, "restore saved", Ok("the cluster takes writes"));
+    expect(folder, "restore saved", Ok("the cluster accepts writes"));
     expect(folder, "get a", Ok("kept"));
     drop(servers);
     std::fs::remove_dir_all(folder).unwrap();

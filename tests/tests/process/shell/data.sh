@@ -34,7 +34,7 @@ wait $supervisor
 up
 prints 1500 synod list many/ --count
 ends 1 synod-supervisor up --dev
-grep 'runs already' said
+grep 'already running' said
 
 # Two dots.
 printf 'put %s x\n' v1..v2/mine v11 | synod

@@ -53,7 +53,7 @@ echo typed >&8
 soon test -s typed.guard
 printf '\032' >&8
 soon grep -q Stopped screen
-grep 'Nobody renews the lock' screen
+grep "The lock isn't being renewed" screen
 soon is_in T "$(cat typed.orphan)"
 echo fg >&8
 soon is_in S "$(cat typed.orphan)"

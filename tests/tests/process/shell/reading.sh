@@ -28,14 +28,14 @@ ends 1 synod watch a --after 4 --count 1 -- false
 grep -e '--after 4' said
 synod compact 6
 prints '6 delete' log a
-grep forgotten said
+grep 'no longer in the history' said
 
 # Why nothing was done.
 why() { ends "$1" synod delete "${@:3}"; grep "$2" said; }
-why 0 "wasn't there" a --if-absent
-why 1 "isn't there" a --if-version 1
-why 1 'another value' b --if-value 3
-why 1 'by revision 2' b --if-revision 3
+why 0 "didn't exist" a --if-absent
+why 1 "doesn't exist" a --if-version 1
+why 1 'different value' b --if-value 3
+why 1 'at revision 2' b --if-revision 3
 why 1 'has version 1' b --if-version 2
 why 1 '^0 deleted' a --prefix
 why 0 '^1 deleted' b --prefix

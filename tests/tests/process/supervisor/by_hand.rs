@@ -111,7 +111,7 @@ async fn commands_may_be_repeated_and_wrong_ones_change_nothing() {
     assert_eq!(socket.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
     for (line, code, words) in [
-        (format!("up --cluster {}", daemons.file.display()).as_str(), 1, "a supervisor runs in"),
+        (format!("up --cluster {}", daemons.file.display()).as_str(), 1, "already running in"),
         ("kill a1 a9", 1, "no process is called \"a9\""),
         ("start a1", 0, "up already"),
         ("resume a1", 0, "not paused"),
@@ -153,10 +153,10 @@ async fn data_is_corrupted_or_wiped_only_while_the_cluster_can_recover_it() {
     );
     let supervisor = Supervisor::ready(&daemons, &["up"]).await;
     daemons.client().put("k", vec![7; 70_000]).await.unwrap();
-    supervisor.control("wipe p1", 1, "only they have data").await;
+    supervisor.control("wipe p1", 1, "only those store data").await;
 
     for (victim, other, refusal) in
-        [(NodeId::from(LearnerId(1)), "l2", "last intact copy"), (AcceptorId(1).into(), "a2", "no quorum")]
+        [(NodeId::from(LearnerId(1)), "l2", "last intact copy"), (AcceptorId(1).into(), "a2", "for a quorum")]
     {
         for _ in 0..2 {
             supervisor.control(&format!("corrupt {victim}"), 0, "synod admin scrub").await;

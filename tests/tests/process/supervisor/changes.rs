@@ -80,7 +80,7 @@ async fn it_is_not_ready_without_the_keys() {
 
     fs::remove_dir_all(daemons.folder.join("data/l1")).unwrap();
     let supervisor = Supervisor::start(&daemons, &["up"]);
-    supervisor.prints(&daemons, "every learner lacks keys").await;
+    supervisor.prints(&daemons, "every learner is missing keys").await;
     assert!(!supervisor.printed().contains("\nready"));
 }
 

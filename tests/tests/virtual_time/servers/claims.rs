@@ -287,7 +287,7 @@ fn cut_off_daemons_are_reported_as_such() {
         let text = overview(&fleet.file).await.to_string();
         assert_eq!(text.lines().filter(|line| line.starts_with("cut")).count(), 1, "{text}");
         let error = fleet.client().with_deadline(Duration::from_secs(5)).put("a", "b").await.unwrap_err();
-        assert!(error.to_string().contains("cut off from the leader"), "{error}");
+        assert!(error.to_string().contains("the learners didn't reply"), "{error}");
     });
 }
 

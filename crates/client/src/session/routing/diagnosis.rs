@@ -35,16 +35,17 @@ pub(super) fn diagnose(
         && !learners().any(|node| links.is_up(node));
     if !is_unformed && (is_cut_off || learners().all(|node| links.error(node).is_some())) {
         return Some(format!(
-            "no learner can be reached ({}); see with `synod status` whether they run, and check the network; if the \
-             cluster has moved, name its new addresses",
+            "no learner can be reached ({})\n\
+             hint: check that the cluster is running and reachable at the configured addresses; `synod \
+             status` shows which processes are down",
             errors(links, learners())
         ));
     }
 
     if is_unformed || links.is_cluster_unknown() {
         return Some(format!(
-            "the members that answer know no cluster yet: {}; otherwise see with `synod status` whether a quorum of \
-             acceptors is up",
+            "the members that answered haven't joined a cluster yet\n\
+             hint: check with `synod status` that a quorum of acceptors is up; {}",
             Remedy::Form.worded(deployment)
         ));
     }
@@ -52,7 +53,8 @@ pub(super) fn diagnose(
     let proposers = || leader.all().iter().copied().map(NodeId::from);
     if timed_out_at.is_some() && proposers().all(|node| links.error(node).is_some()) {
         return Some(format!(
-            "no proposer can be reached ({}); see with `synod status` whether one runs, then try again",
+            "no proposer can be reached ({})\n\
+             hint: start a proposer; `synod status` shows which processes are down",
             errors(links, proposers())
         ));
     }
@@ -63,18 +65,16 @@ pub(super) fn diagnose(
 
     // Refusals alone don't prove that there is no leader, because every proposer other than the
     // leader refuses proposals. The leader accepts a proposal silently, and a learner sends the
-    // replies. So a silent proposer may be the leader, and the fault may lie with the learners.
-    // Report that there is no leader only if all proposers have refused, and none was silent.
-    let seen = if !leader.have_all_refused() || leader.may_have_accepted() {
-        "the learners don't serve it, and may be cut off from the leader"
-    } else if proposers().all(|node| links.is_up(node)) {
-        "no proposer leads"
+    // replies. So a silent proposer may be the leader. The client doesn't talk to acceptors, and so
+    // can't tell which connection a silent learner lacks.
+    let seen = if !leader.have_all_refused() || leader.may_have_accepted(links) {
+        "the learners didn't reply; they need a leader and a quorum of acceptors to serve requests"
+    } else if proposers().all(|node| links.error(node).is_none()) {
+        "the cluster has no leader, and needs a quorum of acceptors to elect one"
     } else {
-        "no proposer leads, of those that this client reaches"
+        "this client can reach no leader, and the cluster needs a quorum of acceptors to elect one"
     };
-    Some(format!(
-        "{seen}; see with `synod status` whether a quorum of acceptors and a proposer are up, then try again"
-    ))
+    Some(format!("{seen}\nhint: run `synod status` to see which processes are down or unreachable"))
 }
 
 fn errors(links: &Links, nodes: impl Iterator<Item = NodeId>) -> String {
@@ -109,5 +109,29 @@ mod tests {
 
         let same_words = DownReason::Other(DownReason::NoCluster.to_string());
         assert!(!advice(same_words, Deployment::Daemons).contains("admin form"));
+    }
+
+    #[test]
+    fn a_leader_that_was_silent_and_then_refuses_is_no_leader() {
+        let proposers = [1, 2, 3].map(ProposerId);
+        let mut links = Links::new(&Tuning::default());
+        links.on_up(LearnerId(1).into());
+        proposers.iter().for_each(|proposer| links.on_up((*proposer).into()));
+        let learner = AttachedLearner::new(vec![LearnerId(1)], 0);
+        let mut leader = LeaderTracker::new(proposers.into(), 0);
+        let refuse = |leader: &mut LeaderTracker, from: NodeId| {
+            leader.on_not_leader(from, None, Duration::ZERO, &mut Random::new(1));
+            diagnose(&links, leader, &learner, Deployment::Daemons).unwrap_or_default()
+        };
+
+        leader.suspect(proposers[0].into(), Duration::ZERO);
+        for from in [proposers[1].into(), proposers[2].into(), LearnerId(1).into()] {
+            refuse(&mut leader, from);
+        }
+        assert!(refuse(&mut leader, proposers[1].into()).contains("the learners didn't reply"));
+        assert!(refuse(&mut leader, proposers[0].into()).contains("the cluster has no leader"));
+
+        leader.on_silence(proposers[0].into());
+        assert!(refuse(&mut leader, proposers[2].into()).contains("the learners didn't reply"));
     }
 }

@@ -9,6 +9,7 @@
 //! short, since a cluster elects a leader in about half a second. They grow with each *round*,
 //! which is as many refusals as there are proposers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use synod_protocol::random::Random;
@@ -58,6 +59,8 @@ pub(super) struct LeaderTracker {
     refusals: u32,
     /// How often a proposer was suspected since a command was last applied.
     suspicions: u32,
+    /// The proposers whose latest reaction to a proposal was a refusal. Only for error messages.
+    refusers: BTreeSet<NodeId>,
     /// No proposal is sent before this time.
     paused_until: Duration,
 }
@@ -73,6 +76,7 @@ impl LeaderTracker {
             bypassed: None,
             refusals: 0,
             suspicions: 0,
+            refusers: BTreeSet::new(),
             paused_until: Duration::ZERO,
         }
     }
@@ -100,11 +104,17 @@ impl LeaderTracker {
         self.refusals as usize > self.proposers.len()
     }
 
-    /// Whether a proposer has been silent instead of refusing. That proposer may be the leader,
-    /// because the leader sends no reply when it accepts a proposal. The replies to writes come
-    /// from a learner.
-    pub(super) fn may_have_accepted(&self) -> bool {
-        self.suspicions > 0
+    /// Whether a reachable proposer has been silent, and hasn't refused since. It may be the
+    /// leader, because the leader sends no reply when it accepts a proposal. The replies to writes
+    /// come from a learner. A leader that loses its quorum is silent at first, and refuses later.
+    pub(super) fn may_have_accepted(&self, links: &Links) -> bool {
+        let may_lead = |node| links.error(node).is_none() && !self.refusers.contains(&node);
+        self.suspicions > 0 && self.proposers.iter().copied().map(NodeId::from).any(may_lead)
+    }
+
+    /// Records that a proposal to `node` got no reply in time.
+    pub(super) fn on_silence(&mut self, node: NodeId) {
+        self.refusers.remove(&node);
     }
 
     pub(super) fn is_target(&self, node: NodeId) -> bool {
@@ -172,9 +182,10 @@ impl LeaderTracker {
         now: Duration,
         random: &mut Random,
     ) {
+        self.refusers.insert(from);
         let was_relayed = matches!(from, NodeId::Learner(_));
         if !self.is_target(from) && !was_relayed {
-            return tracing::trace!(target = ?self.target(), "ignores a refusal from an earlier target");
+            return tracing::trace!(target = ?self.target(), "ignored a refusal from a proposer that is no longer the presumed leader");
         }
 
         self.refusals += 1;
@@ -235,6 +246,7 @@ impl LeaderTracker {
             self.bypassed = self.suspect.filter(|(suspect, _)| links.is_up(*suspect));
         }
         (self.refusals, self.suspicions) = (0, 0);
+        self.refusers.clear();
     }
 }
 

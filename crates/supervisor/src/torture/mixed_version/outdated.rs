@@ -132,7 +132,7 @@ async fn detect_participation(cluster: &Cluster, node: NodeId, reached: Slot) ->
         }
         if let Some(slot) = progress(&status) {
             let limit = *limit.get_or_insert(slot.max(reached));
-            ensure!(slot <= limit, "takes part: it has gone on from slot {limit} to slot {slot}");
+            ensure!(slot <= limit, "is still participating: it advanced from slot {limit} to slot {slot}");
         }
     }
 }

@@ -57,7 +57,9 @@ pub(in crate::cli) async fn run(invocation: &mut Invocation, keep_going: bool) -
             }
         };
         if let Exit::Signal(_) = exit {
-            eprintln!("synod: stopped in line {number}, which may have happened; later lines were not run");
+            eprintln!(
+                "synod: interrupted at line {number}, which may have taken effect; later lines were not run"
+            );
             return Ok(exit);
         }
         if exit.code() != 0 {
@@ -71,7 +73,7 @@ pub(in crate::cli) async fn run(invocation: &mut Invocation, keep_going: bool) -
         }
     }
     let Some((number, exit)) = first else { return Ok(Exit::Ok) };
-    eprintln!("synod: {failures} failed, the first in line {number}");
+    eprintln!("synod: {failures} of the lines failed; the first was line {number}");
     Ok(exit)
 }
 

@@ -33,7 +33,21 @@ pub(super) fn split(line: &str) -> Words {
     Words { words, open }
 }
 
-/// Strips the comment from a script's line. After a command, a comment begins with a # that stands
+/// Splits pasted text into lines. As in a shell, a line break within quotes belongs to the word.
+pub(super) fn lines(text: &str) -> Vec<&str> {
+    let mut lines = Vec::new();
+    let mut start = 0;
+    for (end, _) in text.match_indices('\n') {
+        if split(without_comment(&text[start..end])).open.is_none() {
+            lines.push(&text[start..end]);
+            start = end + 1;
+        }
+    }
+    lines.push(&text[start..]);
+    lines
+}
+
+/// Strips the comment from a line. After a command, a comment begins with a # that stands
 /// alone, so `put colour #fff` has none.
 pub(super) fn without_comment(line: &str) -> &str {
     let begins = |(number, (at, word)): &(usize, (usize, String))| {
@@ -83,6 +97,14 @@ mod tests {
         assert_eq!(words(r"get \x00\\"), ["get", r"\x00\\"]);
         assert_eq!(split("put don't").open, Some('\''));
         assert_eq!(split(" get 'a b").words, [(1, "get".into()), (5, "a b".into())]);
+    }
+
+    #[test]
+    fn a_paste_is_split_at_the_line_breaks_outside_quotes() {
+        assert_eq!(
+            lines("put a 1\n# don't\nput b 'x\ny'\nget b"),
+            ["put a 1", "# don't", "put b 'x\ny'", "get b"]
+        );
     }
 
     #[test]

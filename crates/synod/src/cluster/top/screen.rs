@@ -144,8 +144,8 @@ fn lines(
 
 fn title(role: Role, widths: Widths) -> Line<'static> {
     let (name, does, slots) = match role {
-        Role::Proposer => ("Proposers", "put commands in order", ""),
-        Role::Acceptor => ("Acceptors", "vote, and never forget", "on disk"),
+        Role::Proposer => ("Proposers", "order the writes", ""),
+        Role::Acceptor => ("Acceptors", "store the votes", "on disk"),
         Role::Learner => ("Learners", "answer clients", "applied"),
     };
     let dim = Style::new().add_modifier(Modifier::DIM);
@@ -251,7 +251,7 @@ fn time_axis(dashboard: &Dashboard, view: &View, widths: Widths) -> Line<'static
 fn happened(dashboard: &Dashboard, view: &View, area: Rect) -> Vec<Line<'static>> {
     let mut lines = vec![Line::styled(" What happened", Style::new().add_modifier(Modifier::BOLD))];
     if dashboard.happened.is_empty() {
-        lines.push(Line::raw(" Nothing yet, since this began to watch."));
+        lines.push(Line::raw(" No events since `synod top` started."));
     }
     let is_selected = |happened: &ClusterEvent| {
         view.back_ms.is_some_and(|back| happened.ago_ms.abs_diff(back) <= SIMULTANEOUS_MS)

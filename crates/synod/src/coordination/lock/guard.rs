@@ -117,7 +117,7 @@ impl Guard {
         loop {
             let (stream, _) = tokio::select! {
                 caller = listener.accept() => caller?,
-                status = process.wait() => bail!("{NAME} has ended ({}); the command was not run", status?),
+                status = process.wait() => bail!("{NAME} exited ({}); the command was not run", status?),
             };
             if stream.peer_cred()?.pid().and_then(Pid::from_raw) == Some(pid) {
                 return Ok(Guard { pid, process, channel: Channel::new(stream), spared });
@@ -179,7 +179,9 @@ async fn guard(channel: &mut Channel, command: &mut Command) -> anyhow::Result<O
     tree::adopt_orphans()?;
     let (mut exits, mut asked) = (signal(SignalKind::child())?, Instant::now());
     channel.send(&Report::HowLong).await;
-    let Some(Order::Left(left)) = channel.receive().await else { bail!("it was stopped before it began") };
+    let Some(Order::Left(left)) = channel.receive().await else {
+        bail!("the command was interrupted before it started")
+    };
     let mut lock_deadline = asked + left;
     if lock_deadline <= Instant::now() {
         return Ok(Outcome::Lost);

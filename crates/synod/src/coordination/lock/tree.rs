@@ -12,7 +12,8 @@ pub(super) fn adopt_orphans() -> anyhow::Result<()> {
     let own = std::fs::read_link("/proc/self").unwrap_or_default();
     ensure!(
         own == Path::new(&std::process::id().to_string()),
-        "a lock needs /proc to find what its command starts: mount it; the command was not run"
+        "`synod lock` needs /proc to track the command's child processes, but /proc isn't mounted; the \
+         command was not run"
     );
     Ok(set_child_subreaper(Some(getpid()))?)
 }

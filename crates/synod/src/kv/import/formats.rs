@@ -75,7 +75,7 @@ pub(super) fn read(
     let mut notes = Vec::from_iter(reader.notes.into_iter().map(String::from));
     if let Some(example) = reader.leased.first() {
         notes.push(format!(
-            "some keys have leases, which aren't copied: here those keys never expire ({} in total, such as {})",
+            "leases aren't imported, so the keys that had one will never expire ({} in total, such as {})",
             reader.leased.len(),
             name(example)
         ));
@@ -196,12 +196,14 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             _ if !is_response => return self.object(document, self.from),
             _ => {
                 if document["more"] == true {
-                    self.notes.insert("the export was cut short by --limit: etcd has more keys");
+                    self.notes
+                        .insert("the export is incomplete, because `etcdctl get --limit` left out some keys");
                 }
                 let Some(objects) = document["kvs"].as_array() else {
                     ensure!(
                         document.as_object().is_some_and(|fields| fields.keys().eq(["header"])),
-                        "this response of etcd has no `kvs`: export with `etcdctl get --prefix '' -w json`"
+                        "this etcd response has no field `kvs`; export the keys with `etcdctl get \
+                         --prefix '' -w json`"
                     );
                     return Ok(());
                 };
@@ -226,7 +228,7 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             _ => &object[lower],
         };
 
-        let key = field("key", "Key").as_str().context("an object needs a `key` in quotes")?;
+        let key = field("key", "Key").as_str().context("each object needs a string field `key`")?;
         let key = match source {
             Source::Synod => text::unescape(key)?,
             Source::Consul => key.into(),
@@ -240,12 +242,12 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             }
             (Source::Synod, Value::String(value)) => value.clone().into(),
             (Source::Synod, Value::Null) => {
-                bail!("{} needs a `value` in quotes; `list --keys` writes none", name(&key))
+                bail!("{} needs a string field `value`, which `list --keys` doesn't export", name(&key))
             }
             (_, Value::String(coded)) => decode(coded, "value", &key, source)?,
             (Source::Etcd, Value::Null) => Vec::new(),
             (Source::Consul, Value::Null) if has_any(object, &["value", "Value"]) => Vec::new(),
-            _ => bail!("{} needs a `value` in quotes", name(&key)),
+            _ => bail!("{} needs a string field `value`", name(&key)),
         };
 
         let is_set = |field: &Value| !(field.is_null() || *field == 0 || *field == "0");
@@ -253,7 +255,7 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             self.evidence.note_consuls(object);
         }
         if source == Source::Consul && is_set(field("flags", "Flags")) {
-            self.notes.insert("some keys have Consul's flags, which aren't copied");
+            self.notes.insert("some keys have Consul flags, which aren't imported");
         }
         if source == Source::Etcd {
             self.evidence.etcd_keys += 1;
@@ -306,7 +308,8 @@ fn decode(coded: &str, field: &str, key: &[u8], source: Source) -> anyhow::Resul
     let program = if source == Source::Etcd { "etcd" } else { "Consul" };
     BASE64_STANDARD.decode(coded).ok().with_context(|| {
         format!(
-            "{} is read as {program}'s, but its `{field}` isn't base64; if it is plain text, add --from synod",
+            "{} looks like an export of {program}, but its `{field}` isn't base64; if it is plain text, \
+             add --from synod",
             name(key)
         )
     })
@@ -372,7 +375,7 @@ mod tests {
             (r#"{"key":"YQ==","value":"ODA="}"#, "look like base64"),
             (r#"{"key":"Zm9v","value":"YmFy"}"#, "look like base64"),
             (r#"{"header":{},"kvs":[{"key":"YQ=="}]}"#, "--keys-only"),
-            (r#"{"header":{},"count":3}"#, "no `kvs`"),
+            (r#"{"header":{},"count":3}"#, "no field `kvs`"),
             (r#"[{"key":"a","flags":0,"value":"x y"}]"#, "object 1: a is read as Consul's"),
             (r#"{"key":"a","flags":null,"value":"ODA="}"#, "--from consul"),
             (r#"{"key":"a","flags":"0x2a","value":"ODA="}"#, "--from consul"),
@@ -380,11 +383,11 @@ mod tests {
             (r#"{"key":"a","Flags":null,"value":"ODA="}"#, "--from consul"),
             (r#"{"key":"a","flags":"none","value":"YmFy"}"#, "--from consul"),
             (r#"[{"key":"a","value":"ODA="},{"key":"b","flags":7,"value":"ODA="}]"#, "--from consul"),
-            (r#"{"key":"a","flags":0}"#, "needs a `value`"),
-            (r#"{"key":"a","value":1}"#, "needs a `value`"),
-            (r#"{"key":"a","flags":7,"value":""}"#, "flags, which aren't copied"),
+            (r#"{"key":"a","flags":0}"#, "needs a string field `value`"),
+            (r#"{"key":"a","value":1}"#, "needs a string field `value`"),
+            (r#"{"key":"a","flags":7,"value":""}"#, "flags, which aren't imported"),
             (r#"{"kvs":[{"key":"YQ==","value":"ODA=","lease":7}]}"#, "never expire"),
-            (r#"{"kvs":[],"more":true}"#, "cut short"),
+            (r#"{"kvs":[],"more":true}"#, "is incomplete"),
             (&format!(r#"{{"key":"{}"}}"#, "k".repeat(9_999))[..], "k... needs"),
         ] {
             let outcome = outcome(input, None);

@@ -1,0 +1,112 @@
+//! Detects that a local cluster is stopped, before a command connects to its addresses.
+//!
+//! Local clusters, demos included, are made from one template, so they often have the same name and
+//! ports. Whatever answers at the addresses in a cluster file may therefore be another cluster. A
+//! local cluster's identity is its data directory, and the cluster is running only while a process
+//! holds a lock there.
+
+use std::net::{TcpStream, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use synod_protocol::cluster::is_loopback;
+use synod_protocol::{Cluster, NodeId};
+
+use crate::local_cluster::{FILE, directory, is_running, server_directory, surrounding_clone};
+
+/// The timeout of a connection to a loopback address.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A local cluster that isn't running.
+#[derive(Debug, thiserror::Error)]
+#[error("the local cluster in {} is stopped{}", .directory.display(), advice(.start, .taken.as_deref()))]
+pub struct Stopped {
+    directory: PathBuf,
+    /// The command that starts the cluster.
+    start: String,
+    /// An address of the cluster at which another program is listening.
+    taken: Option<String>,
+}
+
+impl Stopped {
+    /// Checks the cluster that `file` describes. Fails if it is a stopped local cluster, unless the
+    /// command `may_wait` for it to start. Such a command gets only a warning, provided that its
+    /// requests can't reach another program.
+    pub fn check(file: &Path, cluster: &Cluster, may_wait: bool) -> Result<(), Stopped> {
+        let Some(directory) = stopped_directory_of(file) else { return Ok(()) };
+
+        // Proposers have no data, so one that was started by hand holds no lock.
+        let mut members = cluster.nodes().filter(|(node, _)| !matches!(node, NodeId::Proposer(_)));
+        let taken = members.find(|(_, address)| has_listener(address)).map(|(_, address)| address.into());
+
+        // The listener may be this cluster after all, if it has just been started.
+        if is_in_use(&directory) {
+            return Ok(());
+        }
+
+        let stopped = Stopped { start: start_command(&directory), directory, taken };
+        if !may_wait || stopped.taken.is_some() {
+            return Err(stopped);
+        }
+        crate::eprint(format_args!("warning: {stopped}"));
+        Ok(())
+    }
+}
+
+fn advice(start: &str, taken: Option<&str>) -> String {
+    match taken {
+        None => format!("\nhint: start it with `{start}`"),
+        Some(address) => format!(
+            ", and another program, such as a demo, is listening at its address {address}; nothing was done\n\
+             hint: stop that program and run `{start}`, or use the other cluster with `--endpoints {address}`"
+        ),
+    }
+}
+
+/// The directory of `file`, if that is a cluster file which the supervisor or `synod-server` has
+/// generated next to the cluster's data.
+pub fn data_directory_of(file: &Path) -> Option<PathBuf> {
+    let file = file.canonicalize().ok().filter(|file| file.ends_with(FILE))?;
+    let parent = file.parent()?;
+
+    let mut defaults = [directory(false), directory(true), server_directory()].into_iter();
+    let is_default = defaults.any(|default| is_same(default, parent));
+    (is_default || parent.join("timeline.jsonl").exists()).then(|| parent.into())
+}
+
+/// Like [`data_directory_of`], but only if that cluster is stopped.
+pub fn stopped_directory_of(file: &Path) -> Option<PathBuf> {
+    data_directory_of(file).filter(|directory| !is_in_use(directory))
+}
+
+/// Whether a supervisor or server has claimed the directory, or a daemon has locked its own data in
+/// it. The second case covers demos, and daemons that were started by hand.
+fn is_in_use(directory: &Path) -> bool {
+    let mut entries = directory.read_dir().into_iter().flatten().flatten();
+    is_running(directory) || entries.any(|entry| is_running(&entry.path().join("LOCK")))
+}
+
+fn is_same(default: Option<PathBuf>, canonical: &Path) -> bool {
+    default.and_then(|path| path.canonicalize().ok()).is_some_and(|path| path == canonical)
+}
+
+fn has_listener(address: &str) -> bool {
+    let connects = |socket| TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT).is_ok();
+    is_loopback(address) && address.to_socket_addrs().is_ok_and(|mut sockets| sockets.any(connects))
+}
+
+fn start_command(data: &Path) -> String {
+    // With this variable, or in a clone, the short commands would start another cluster.
+    let has_variable = std::env::var_os("SYNOD_CLUSTER").is_some();
+    let is_in_clone = surrounding_clone().is_some();
+
+    if is_same(server_directory(), data) {
+        if has_variable { "env -u SYNOD_CLUSTER synod-server" } else { "synod-server" }.into()
+    } else if is_same(directory(true), data) {
+        "synod-supervisor up --dev".into()
+    } else if is_same(directory(false), data) && !has_variable && !is_in_clone {
+        "synod-supervisor up".into()
+    } else {
+        format!("synod-supervisor up --cluster {} --data-dir {}", data.join(FILE).display(), data.display())
+    }
+}
