@@ -256,7 +256,7 @@ impl Command {
 
         match self.dispatch(invocation).await {
             Err(error) if needs_cause && is_timeout(&error) => {
-                match Outage::find(&invocation.cluster, invocation.deadline).await {
+                match Outage::find(&invocation.cluster).await {
                     Some(outage) => Err(error.context(outage)),
                     None => Err(error),
                 }

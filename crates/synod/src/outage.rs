@@ -1,15 +1,15 @@
 //! Finds the cause of a timeout.
 //!
 //! A client talks only to proposers and learners, so it can't tell why they are silent. After a
-//! timeout, `synod` therefore polls all members, as `synod status` does.
+//! timeout, `synod` therefore asks every member for its status.
 
 use std::time::Duration;
 
-use synod_operator::status::{self, ClusterStatus};
-use synod_protocol::Cluster;
+use synod_operator::ScopedCluster;
+use synod_protocol::NodeId;
 
-/// The longest time by which the poll may delay an error.
-const MAX_POLL_TIME: Duration = Duration::from_secs(3);
+/// How long a member may take to answer. It is short, because it delays the error message.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The members whose absence keeps the cluster from serving.
 #[derive(Debug, thiserror::Error)]
@@ -21,41 +21,47 @@ pub(crate) struct Outage {
 }
 
 impl Outage {
-    /// Polls the members, for no longer than the failed request's `deadline`. Returns `None` if no
-    /// absent members explain a timeout.
-    pub(crate) async fn find(cluster: &Cluster, deadline: Duration) -> Option<Outage> {
+    /// Polls the members. Returns `None` if no absent members explain a timeout.
+    pub(crate) async fn find(file: &ScopedCluster) -> Option<Outage> {
         // A user's certificate doesn't allow status requests, so all members would seem to be down.
-        if !matches!(synod_link::own_user(cluster), Ok(None)) {
+        if !matches!(synod_link::own_user(file), Ok(None)) {
             return None;
         }
-        let status = tokio::time::timeout(deadline.min(MAX_POLL_TIME), status::status(cluster)).await;
-        Outage::of(&status.ok()?)
-    }
 
-    fn of(status: &ClusterStatus) -> Option<Outage> {
-        let members = |role: char, is_up: bool| {
-            let found = status.processes.iter().filter(|it| it.id.starts_with(role) && it.up == is_up);
-            Vec::from_iter(found.map(|it| it.id.as_str()))
+        // The members may have changed since the cluster file was written.
+        let cluster = match file.affiliation_or_new().own() {
+            Some(own) if own.rosters.now.is_known() => file.locate_members(&own.rosters, POLL_TIMEOUT).await,
+            _ => file.clone(),
+        };
+        let poller = cluster.poller_of_members(POLL_TIMEOUT);
+        let replies = poller.once(|mut connection| async move { connection.status().await }).await;
+        let silent = |has_role: fn(&NodeId) -> bool| {
+            let found = replies.iter().filter(|(node, reply)| has_role(node) && reply.is_err());
+            Vec::from_iter(found.map(|(node, _)| node.to_string()))
         };
 
         // If no learner answers, the client's own error has the reason for each of them.
-        if members('l', true).is_empty() {
+        if silent(|node| matches!(node, NodeId::Learner(_))).len() == cluster.learners.len() {
             return None;
         }
 
-        let (up, count, needed) = (members('a', true).len(), status.acceptors.count, status.acceptors.needed);
-        if up < needed && (up < status.acceptors.needed_to_choose || status.leader.is_none()) {
-            let down = members('a', false).join(", ");
+        let acceptors = silent(|node| matches!(node, NodeId::Acceptor(_)));
+        let count = cluster.acceptors.len();
+        let up = count - acceptors.len();
+        let needed = cluster.quorums.phase1().max(cluster.quorums.phase2());
+        if up < needed {
+            let names = acceptors.join(", ");
             return Some(Outage {
                 cause: format!(
-                    "the cluster has no quorum ({up} of {count} acceptors answer, {needed} needed; no answer from {down})"
+                    "the cluster has no quorum ({up} of {count} acceptors answer, {needed} needed; no answer from {names})"
                 ),
                 remedy: "start or reconnect the missing acceptors",
             });
         }
 
-        members('p', true).is_empty().then(|| Outage {
-            cause: format!("no proposer can be reached (no answer from {})", members('p', false).join(", ")),
+        let proposers = silent(|node| matches!(node, NodeId::Proposer(_)));
+        (proposers.len() == cluster.proposers.len()).then(|| Outage {
+            cause: format!("no proposer can be reached (no answer from {})", proposers.join(", ")),
             remedy: "start or reconnect a proposer",
         })
     }
