@@ -88,6 +88,8 @@ pub(crate) struct Driver {
     session: Session<ReplySender>,
     /// Whether the client acts for the callers of a gateway.
     is_gateway: bool,
+    /// Whether the program has chosen a learner. If so, a learner in this process isn't preferred.
+    has_chosen_learner: bool,
     /// Only a frugal client has one.
     crowd: Option<Arc<Crowd>>,
     start: Instant,
@@ -133,6 +135,7 @@ impl Driver {
         let driver = Driver {
             session,
             is_gateway,
+            has_chosen_learner: false,
             crowd: None,
             configured,
             cluster,
@@ -279,6 +282,7 @@ impl Driver {
                 self.session.set_cluster_unknown(self.cluster_id.is_none());
                 self.session.set_refusal(None);
                 self.session.on_link_up(node, now);
+                self.update_home();
             }
             Event::Message(message) => {
                 self.slow_writes.find_overdue(&self.session, now);
@@ -387,8 +391,16 @@ impl Driver {
                 debug!(number = cluster.members, "adopts another roster");
                 self.cluster = Arc::new(cluster);
                 self.session.on_members(&self.cluster, now);
+                self.update_home();
             }
         }
+    }
+
+    /// Tells the session which learner runs in this process. That may change after the client was
+    /// created, for example while a server joins its cluster.
+    fn update_home(&mut self) {
+        let home = if self.has_chosen_learner { None } else { synod_link::local_learner(&self.cluster) };
+        self.session.set_home(home);
     }
 
     #[cold]
@@ -398,6 +410,8 @@ impl Driver {
             self.cluster = Arc::new(self.affiliation.attached_to(&cluster));
             self.session.on_members(&self.cluster, now);
         }
+        self.has_chosen_learner = true;
+        self.update_home();
         self.session.attach_to(learner, now);
     }
 

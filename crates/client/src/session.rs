@@ -278,6 +278,11 @@ impl<T> Session<T> {
         }
     }
 
+    /// Sets the learner in this process, which the client prefers to the others.
+    pub(crate) fn set_home(&mut self, home: Option<LearnerId>) {
+        self.router.set_home(home);
+    }
+
     pub(crate) fn leave_idle_sessions(&mut self) {
         self.lifecycle.leave_idle_sessions();
     }

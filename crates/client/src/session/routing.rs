@@ -8,9 +8,9 @@
 //! - `leader` and `attached_learner` choose those two peers.
 //! - `links` tracks the connections.
 //! - `latency_probe` occasionally times the same read at several learners, to find a faster one.
+//! - `home` makes those probes favor a learner in the same process, which is the client's *home*.
 //! - `frugality` handles *frugal* clients, which normally keep only one connection because their
-//!   process may have thousands of clients. A learner in the same process is such a client's
-//!   *home*.
+//!   process may have thousands of clients.
 //! - `diagnosis` builds error messages.
 //!
 //! Safety doesn't depend on the router: a proposer that doesn't lead refuses proposals, and all
@@ -20,6 +20,7 @@
 mod attached_learner;
 mod diagnosis;
 mod frugality;
+mod home;
 mod latency_probe;
 mod leader;
 mod links;
@@ -98,10 +99,15 @@ impl Router {
 
     pub(super) fn make_frugal(&mut self, home: Option<LearnerId>) {
         self.frugality = Some(Frugality::default());
-        if let Some(home) = home {
+        self.set_home(home);
+    }
+
+    pub(super) fn set_home(&mut self, home: Option<LearnerId>) {
+        let is_frugal = self.frugality.is_some();
+        if is_frugal && let Some(home) = home {
             self.links.wait_longer_for(home.into(), DETOUR_DELAY);
-            self.latency_probe.set_home(home);
         }
+        self.latency_probe.set_home(home, is_frugal);
     }
 
     fn forwards(&self, now: Duration) -> bool {
@@ -454,7 +460,11 @@ impl Router {
     pub(super) fn learner_deadline(&self, reply_timeout: impl FnOnce() -> Duration) -> Option<Duration> {
         self.learner.deadline(|| {
             let is_home = self.latency_probe.home().is_some_and(|home| self.learner.is(home.into()));
-            if is_home { reply_timeout().max(DETOUR_DELAY) } else { reply_timeout() }
+            if is_home && self.frugality.is_some() {
+                reply_timeout().max(DETOUR_DELAY)
+            } else {
+                reply_timeout()
+            }
         })
     }
 
@@ -550,10 +560,10 @@ impl Router {
         self.latency_probe.is_due(now)
     }
 
-    /// When the running latency probe must take its next step.
+    /// When a latency probe must take its next step.
     #[inline]
     pub(super) fn next_latency_probe_step(&self) -> Option<Duration> {
-        self.latency_probe.next_wake()
+        self.latency_probe.next_wake(|| self.connected_learner())
     }
 
     /// Whether `node` is a *rival*: a learner that a latency probe is comparing with the attached
@@ -564,8 +574,8 @@ impl Router {
     }
 
     /// Takes the next step of a latency probe. A new probe begins only if the client `is_active`,
-    /// which means that it has requests pending. Returns a `Failover` if the client has switched to
-    /// another learner.
+    /// which means that it has requests pending, or is away from its home. Returns a `Failover` if
+    /// the client has switched to another learner.
     pub(super) fn latency_probe<T>(
         &mut self,
         is_active: bool,

@@ -4,6 +4,7 @@
 mod congestion;
 mod distant_learner;
 mod frugality;
+mod home;
 mod latency_probe;
 #[path = "../../tests/support/machine.rs"]
 mod machine;

@@ -10,10 +10,9 @@
 //! - The client has a backlog of writes. The backlog would delay the other clients that share the
 //!   learner's connection to the leader.
 //!
-//! A learner in the client's own process is the client's *home*, and is reached without a socket.
-//! The client waits longer than usual before it fails over from its home, because thousands of
-//! clients that connect elsewhere would only add to an overload. It returns to its home when it
-//! can.
+//! The client's [home](super::home) is reached without a socket. A frugal client waits longer than
+//! usual before it fails over from its home, because thousands of clients that connect elsewhere
+//! would only add to an overload.
 
 use std::time::Duration;
 

@@ -15,14 +15,16 @@
 //! leads to a move. In that case the client's own load slows whichever learner it uses, so moving
 //! doesn't help.
 //!
-//! A client may have a [home](super::frugality): a learner that runs in the same process. Such a
-//! client probes only while it is attached to another learner. The home is then the only rival, and
-//! wins unless it is much slower.
+//! A client may have a [home](super::home): a learner that runs in the same process. While the
+//! client is attached elsewhere, the home is always a rival, and wins unless it is clearly slower.
+//! A [frugal](super::frugality) client has no other rivals, and doesn't probe while it is at home.
 
 use std::time::Duration;
 
 use synod_protocol::random::Random;
 use synod_protocol::{Backoff, LearnerId};
+
+use super::home::Home;
 
 /// The interval between latency probes while they find no faster learner.
 const INTERVAL: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(8));
@@ -36,8 +38,6 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_m
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// To win a round, a rival must be faster than the attached learner by 25 % plus this margin.
 const MARGIN: Duration = Duration::from_millis(4);
-/// The home learner wins a round even if it is slower by up to this much.
-const HOME_ADVANTAGE: Duration = Duration::from_millis(100);
 /// The number of rounds that a rival must win to become the attached learner.
 const WINS: u8 = 4;
 /// The number of rounds that a rival may lose without being eliminated.
@@ -79,6 +79,19 @@ struct Round {
     round_trip: Option<Duration>,
 }
 
+/// The latencies that rivals must beat to win a round. Zero means that they can't win.
+#[derive(Clone, Copy, Debug)]
+struct Targets {
+    for_home: Duration,
+    for_others: Duration,
+}
+
+impl Targets {
+    fn of(self, learner: LearnerId, home: Option<LearnerId>) -> Duration {
+        if home == Some(learner) { self.for_home } else { self.for_others }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LatencyProbe {
     /// The time at which [`LatencyProbe::poll`] must run next.
@@ -97,7 +110,7 @@ pub(super) struct LatencyProbe {
     misses: u32,
     /// The number of consecutive probes that led to a move.
     moves: u32,
-    home: Option<LearnerId>,
+    home: Option<Home>,
 }
 
 impl LatencyProbe {
@@ -115,13 +128,22 @@ impl LatencyProbe {
         }
     }
 
-    pub(super) fn set_home(&mut self, home: LearnerId) {
-        self.home = Some(home);
+    /// Sets or removes the home. If the home stays the same, so does its hold-down.
+    pub(super) fn set_home(&mut self, learner: Option<LearnerId>, is_frugal: bool) {
+        let same = self.home.filter(|home| Some(home.learner()) == learner && home.is_frugal() == is_frugal);
+        self.home = same.or(learner.map(|learner| Home::new(learner, is_frugal)));
     }
 
     #[inline]
     pub(super) fn home(&self) -> Option<LearnerId> {
-        self.home
+        self.home.as_ref().map(Home::learner)
+    }
+
+    /// Whether the client is away from its home, and should probe even if it is idle. A frugal
+    /// client shouldn't, because its process may have thousands of idle clients.
+    #[inline]
+    fn seeks_home(&self, attached: impl FnOnce() -> Option<LearnerId>) -> bool {
+        self.home.is_some_and(|home| !home.is_frugal() && attached().is_some_and(|it| it != home.learner()))
     }
 
     #[inline]
@@ -129,11 +151,11 @@ impl LatencyProbe {
         now >= self.due
     }
 
-    /// When the next step of the running probe is due. `None` if no probe is running, because an
-    /// idle client isn't woken up to start one.
+    /// When the next step of a probe is due. An idle client is woken up to start a probe only in
+    /// order to return to its home. `attached` returns the attached learner, if it is connected.
     #[inline]
-    pub(super) fn next_wake(&self) -> Option<Duration> {
-        self.incumbent.map(|_| self.due)
+    pub(super) fn next_wake(&self, attached: impl FnOnce() -> Option<LearnerId>) -> Option<Duration> {
+        (self.incumbent.is_some() || self.seeks_home(attached)).then_some(self.due)
     }
 
     pub(super) fn rivals(&self) -> impl Iterator<Item = LearnerId> {
@@ -149,7 +171,7 @@ impl LatencyProbe {
     }
 
     /// Performs the next step of a probe. `attached` is the attached learner, if it is connected. A
-    /// new probe starts only if `is_active` is true, which means that the client is in use.
+    /// new probe starts only if the client is in use (`is_active`), or away from its home.
     pub(super) fn poll(
         &mut self,
         (attached, learners): (Option<LearnerId>, &[LearnerId]),
@@ -157,11 +179,14 @@ impl LatencyProbe {
         now: Duration,
         random: &mut Random,
     ) -> Option<Action> {
-        let home = self.home.filter(|home| learners.contains(home));
+        if let (Some(home), Some(attached)) = (&mut self.home, attached) {
+            home.observe(attached, now);
+        }
+        let home = self.home.filter(|home| learners.contains(&home.learner()));
 
         // If no probe is running, start one if it could be useful.
         if self.incumbent.is_none() {
-            if home.is_some() && attached == home {
+            if home.is_some_and(|home| home.is_frugal() && attached == Some(home.learner())) {
                 self.moves = 0;
                 self.due = now + INTERVAL.delay(0);
                 return None;
@@ -170,7 +195,10 @@ impl LatencyProbe {
                 self.due = now + INTERVAL.delay(0);
                 return None;
             }
-            self.incumbent = Some(attached.filter(|_| is_active)?);
+            if !is_active && !self.seeks_home(|| attached) {
+                return None;
+            }
+            self.incumbent = Some(attached?);
             self.rivals.clear();
         }
 
@@ -179,30 +207,30 @@ impl LatencyProbe {
         }
 
         // Between two rounds, begin the next round.
-        let Some(Round { latency, round_trip, .. }) = self.round.take() else {
+        let Some(round) = self.round.take() else {
             self.round = Some(Round { began_at: now, latency: None, round_trip: None });
             (self.id, self.due) = (self.id + 1, now + ROUND_TIMEOUT);
             return Some(Action::Probe(self.id));
         };
 
-        // A round has ended. Compute the latency that a rival has to beat.
-        let latency = latency.unwrap_or(ROUND_TIMEOUT).min(round_trip.unwrap_or(Duration::MAX));
-        let to_beat =
-            if home.is_some() { latency + HOME_ADVANTAGE } else { (latency * 3 / 4).saturating_sub(MARGIN) };
+        // A round has ended.
+        let targets = self.targets(round, home);
         self.due = now + random.between(PAUSE.0, PAUSE.1);
         if !self.rivals.is_empty() {
-            return self.judge(to_beat, learners, now, random);
+            return self.judge(targets, learners, now, random);
         }
 
         // This was the first round, without rivals. End the probe if the attached learner is too
         // fast to be beaten.
+        let to_beat = targets.for_home.max(targets.for_others);
         if to_beat.is_zero() {
             (self.misses, self.moves) = (0, 0);
             return Some(self.end(None, INTERVAL.jittered(0, random), now));
         }
 
+        let home = self.home();
         let others = learners.iter().copied().filter(|learner| Some(*learner) != attached);
-        let others = others.filter(|learner| home.is_none_or(|home| home == *learner));
+        let others = others.filter(|learner| !targets.of(*learner, home).is_zero());
         self.rivals.extend(others.map(|learner| Rival {
             learner,
             is_probed: false,
@@ -216,18 +244,38 @@ impl LatencyProbe {
         Some(Action::Dial)
     }
 
-    /// Scores a round, in which a rival had to reply within `to_beat`. Ends the probe if a rival
-    /// has won or all rivals are eliminated.
+    /// Computes the latencies that the rivals had to beat in `round`.
+    fn targets(&self, round: Round, home: Option<Home>) -> Targets {
+        let latency = round.latency.unwrap_or(ROUND_TIMEOUT);
+        let undelayed = latency.min(round.round_trip.unwrap_or(Duration::MAX));
+        let for_others = (undelayed * 3 / 4).saturating_sub(MARGIN);
+
+        let Some(home) = home else { return Targets { for_home: Duration::ZERO, for_others } };
+        if self.incumbent == Some(home.learner()) {
+            return Targets {
+                for_home: Duration::ZERO,
+                for_others: for_others.saturating_sub(home.advantage()),
+            };
+        }
+
+        // The home's target includes the delay from the client's own traffic. Otherwise a client
+        // that is busy with large lists might never return, although it has the most to gain.
+        let for_others = if home.is_frugal() { Duration::ZERO } else { for_others };
+        Targets { for_home: latency + home.advantage(), for_others }
+    }
+
+    /// Scores a round. Ends the probe if a rival has won, or if none can win any more.
     fn judge(
         &mut self,
-        to_beat: Duration,
+        targets: Targets,
         learners: &[LearnerId],
         now: Duration,
         random: &mut Random,
     ) -> Option<Action> {
+        let home = self.home();
         self.rounds += 1;
         for rival in &mut self.rivals {
-            let has_won = rival.latency.is_some_and(|latency| latency < to_beat);
+            let has_won = rival.latency.is_some_and(|latency| latency < targets.of(rival.learner, home));
             // A rival that wasn't connected in time for this round doesn't lose the round. This
             // exemption ends after `WINS` rounds, so that a rival that never connects can't keep
             // the probe running forever.
@@ -236,17 +284,36 @@ impl LatencyProbe {
             rival.losses += u8::from(is_judged && !has_won);
         }
 
-        let is_running = |rival: &&Rival| rival.losses <= LOSSES && learners.contains(&rival.learner);
+        // A home that has won during its hold-down is healthy, but must stay so for longer.
+        let mut held_home = None;
+        if let Some(home) = &mut self.home
+            && let Some(rival) = self.rivals.iter().find(|rival| rival.learner == home.learner())
+        {
+            if rival.losses > LOSSES {
+                home.on_unhealthy(now);
+            } else if rival.wins >= WINS && !home.allows_return(now) {
+                held_home = Some(rival.learner);
+            }
+        }
+
+        let is_running = |rival: &&Rival| {
+            rival.losses <= LOSSES && learners.contains(&rival.learner) && Some(rival.learner) != held_home
+        };
         let running = || self.rivals.iter().filter(is_running);
-        let winner = running().filter(|rival| rival.wins >= WINS).min_by_key(|rival| rival.latency);
+        let winners = running().filter(|rival| rival.wins >= WINS);
+        let winner = winners.min_by_key(|rival| (Some(rival.learner) != home, rival.latency));
         let (winner, is_lost) = (winner.map(|rival| rival.learner), running().next().is_none());
         self.rivals.iter_mut().for_each(|rival| rival.latency = None);
 
+        if let Some(home) = self.home.as_mut().filter(|home| winner == Some(home.learner())) {
+            home.on_return(now);
+        }
         let delay = if winner.is_some() {
             (self.misses, self.moves) = (0, self.moves.saturating_add(1));
             HOLD_DOWN.jittered(self.moves, random)
         } else if is_lost {
-            (self.misses, self.moves) = (self.misses.saturating_add(1), 0);
+            self.misses = if held_home.is_some() { 0 } else { self.misses.saturating_add(1) };
+            self.moves = 0;
             INTERVAL.jittered(self.misses, random)
         } else {
             return None;
@@ -278,14 +345,14 @@ impl LatencyProbe {
     }
 
     /// Records a learner's reply to the barrier `id`. The attached learner's reply ends the round.
-    /// If the client has a home, the round lasts for another `HOME_ADVANTAGE`, in which the home
-    /// can still win.
+    /// If the client is away from its home, the round lasts as long as the home can still win.
     pub(super) fn on_reply(&mut self, from: LearnerId, id: u64, now: Duration) {
         let Some(round) = self.round.as_mut().filter(|_| id == self.id) else { return };
         let latency = Some(now.saturating_sub(round.began_at));
         if self.incumbent == Some(from) {
             round.latency = latency;
-            self.due = if self.home.is_some() { now + HOME_ADVANTAGE } else { now };
+            let home = self.home.filter(|home| home.learner() != from);
+            self.due = now + home.map_or(Duration::ZERO, |home| home.advantage());
         } else if let Some(rival) = self.rivals.iter_mut().find(|rival| rival.learner == from) {
             rival.latency = latency;
         }
