@@ -81,8 +81,8 @@ impl MemoryGauge {
     }
 }
 
-/// Tunes the allocator for the memory limit. This may re-execute the program, so call it before the
-/// program does anything that must not happen twice.
+/// Tunes the allocator for the memory limit and the cores. This may re-execute the program, so call
+/// it before the program does anything that must not happen twice.
 pub fn fit_allocator() {
     #[cfg(target_os = "linux")]
     allocator::restart_with_settings(MemoryGauge::of_tool().usage().limit_bytes);

@@ -229,6 +229,11 @@ impl Arguments {
     }
 }
 
+/// The environment variable that sets the number of a gateway's worker threads. The gateway reads
+/// it itself.
+#[doc(hidden)]
+pub const GATEWAY_THREADS_VARIABLE: &str = "SYNOD_GATEWAY_THREADS";
+
 /// The tuning keys that the environment and then `--set` set, and the `SYNOD_*` variables that are
 /// neither such keys nor `known`. A scrub variable with an invalid value is among the latter.
 pub fn tuning_overrides(
@@ -254,7 +259,7 @@ fn overrides_of(
         let name = name.to_string_lossy();
         let Some(rest) = name.strip_prefix("SYNOD_") else { continue };
         let key = rest.to_ascii_lowercase();
-        if known.contains(name.as_ref()) {
+        if known.contains(name.as_ref()) || name == GATEWAY_THREADS_VARIABLE {
             continue;
         }
         let upper = !rest.contains(|letter: char| letter.is_ascii_lowercase());

@@ -1,10 +1,10 @@
 //! The gateway's server: listens on the ports for etcd clients, runs the worker threads, and shuts
 //! them down gracefully.
 //!
-//! One thread accepts connections, and distributes them round-robin to one worker per core. Each
-//! worker has its own runtime and its own [`client_pool`], so workers share no Synod client. A
-//! request passes through [`connection`], [`http2`] if it uses HTTP/2, the browser checks in
-//! [`origin`], [`json`] if it is a JSON request, and finally the [`router`].
+//! One thread accepts connections, and distributes them round-robin to a few workers (see
+//! [`worker_count`]). Each worker has its own runtime and its own [`client_pool`], so workers share
+//! no Synod client. A request passes through [`connection`], [`http2`] if it uses HTTP/2, the
+//! browser checks in [`origin`], [`json`] if it is a JSON request, and finally the [`router`].
 
 pub(crate) mod authority;
 pub(crate) mod bare;
@@ -23,6 +23,7 @@ pub(crate) mod rules;
 mod stalled_reader;
 pub(crate) mod starting;
 mod unread;
+mod worker_count;
 mod write_buffer;
 
 use std::convert::Infallible;
@@ -54,9 +55,6 @@ use crate::server::port::{Port, Socket};
 use crate::server::rules::PortPlan;
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 
-/// The number of workers on a virtual host, which is a simulated machine in tests. These workers
-/// are tasks, not threads.
-const VIRTUAL_CORES: usize = 2;
 /// The pause after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Minimum time between two log lines about refused connections.
@@ -228,8 +226,7 @@ impl Server {
             draining: watch::Sender::new(()),
         };
 
-        let cores = if host::is_virtual() { VIRTUAL_CORES } else { thread::available_parallelism()?.get() };
-        for number in 0..cores {
+        for number in 0..worker_count::choose(memory_bytes) {
             server.spawn_worker(number, Arc::clone(&logins), Arc::clone(&exporter))?;
         }
         server.poller.spawn(host::inherit(async move { membership.run_poller().await }));
