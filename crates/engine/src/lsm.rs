@@ -32,6 +32,7 @@
 //! - A *batch* is one atomic write to the tree, usually a checkpoint.
 //! - A *merge* is an LSM compaction. It is unrelated to the compaction of etcd's revisions.
 
+mod background_drop;
 mod block_prefix;
 mod bulk_load;
 pub(crate) mod convert;
@@ -52,8 +53,9 @@ mod open;
 mod options;
 mod overlay;
 mod owner;
-mod parallel_io;
 mod policy;
+mod prefetch;
+mod reader_pool;
 pub(crate) mod room;
 mod run_heap;
 mod sampler;

@@ -9,6 +9,9 @@
 //! The loop stops at a missing slot, while a corrupt store is being replaced, or for one of the
 //! reasons in [`Stall`]. Chosen slots then wait in the log. Clients get no replies for those slots,
 //! which slows writers down.
+//!
+//! If the storage reads from a disk, the leader's slots also wait until the end of the current
+//! batch of events. The keys of all waiting slots can then be read in parallel.
 
 mod observer;
 mod stall;
@@ -52,8 +55,9 @@ pub(crate) struct ApplyLoop<'a, S: Storage> {
 }
 
 impl<S: Storage> ApplyLoop<'_, S> {
-    /// Adds the chosen values of consecutive slots to the log, starting at slot `first`. Applies as
-    /// many slots as possible.
+    /// Adds the chosen values of consecutive slots to the log, starting at slot `first`. If the
+    /// storage reads from a disk, they may wait there for [`ApplyLoop::run_deferred`]. Otherwise as
+    /// many slots as possible are applied.
     pub(crate) fn learn(
         &mut self,
         from: NodeId,
@@ -65,28 +69,43 @@ impl<S: Storage> ApplyLoop<'_, S> {
             return Err(ProtocolViolation::new(from, "slots count from 1"));
         }
 
-        let (mut values, mut prefetched) = (values.into_iter(), 0);
-
-        for offset in 0.. {
-            let slot = first.plus(offset);
-
-            // If the storage reads from disk, prefetch the keys of the slots that are about to be
-            // applied.
-            if S::IS_SLOW && offset >= prefetched && values.len() > 1 && slot == self.replication.log().next()
-            {
-                prefetched = offset + self.state.machine.prefetch(values.as_slice());
+        for (offset, value) in (0..).zip(values) {
+            if S::IS_SLOW && !self.replication.log().has_space_for(&value) {
+                self.run(effects);
             }
-
-            let Some(value) = values.next() else { break };
-            self.replication.learn(from, slot, value)?;
-            self.run(effects);
+            self.replication.learn(from, first.plus(offset), value)?;
+            if !S::IS_SLOW {
+                self.run(effects);
+            }
         }
         Ok(())
+    }
+
+    /// Like [`ApplyLoop::learn`], for a caller that acts on how far the slots could be applied.
+    pub(crate) fn learn_at_once(
+        &mut self,
+        from: NodeId,
+        first: Slot,
+        values: Vec<Value>,
+        effects: &mut Out,
+    ) -> Result<(), ProtocolViolation> {
+        self.learn(from, first, values, effects)?;
+        self.run_deferred(effects);
+        Ok(())
+    }
+
+    /// Applies the slots that [`ApplyLoop::learn`] has left in the log.
+    #[inline]
+    pub(crate) fn run_deferred(&mut self, effects: &mut Out) {
+        if S::IS_SLOW && self.replication.log().peek().is_some() {
+            self.run(effects);
+        }
     }
 
     /// Applies slots until one is missing or the loop stalls.
     pub(crate) fn run(&mut self, effects: &mut Out) {
         let before = self.replication.log().next();
+        let mut first_unread = before;
         while self.may_apply(effects)
             && let Some((slot, value)) = self.replication.take_next()
         {
@@ -95,6 +114,11 @@ impl<S: Storage> ApplyLoop<'_, S> {
                 && !self.enter_version(slot, version, effects)
             {
                 return;
+            }
+
+            if S::IS_SLOW && slot >= first_unread && self.replication.log().peek().is_some() {
+                let values = std::iter::once(&value).chain(self.replication.log().ready());
+                first_unread = slot.plus(self.state.machine.read_ahead(values));
             }
             self.apply(slot, &value, effects);
         }

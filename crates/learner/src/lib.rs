@@ -140,7 +140,7 @@ impl<S: Storage> Learner<S> {
         let stream = self.relay.route(&self.state).filter(|stream| *stream != from);
         let is_delayed = stream.is_some_and(|stream| self.state.has_transfer(stream));
         let outcome = self.replication.begin_fetched(from, &fetched, is_delayed, effects);
-        self.apply_loop().learn(from, fetched.first, fetched.values, effects)?;
+        self.apply_loop().learn_at_once(from, fetched.first, fetched.values, effects)?;
         self.replication.end_fetched(outcome, &mut self.snapshot_receiver, &self.state, effects);
         Ok(())
     }
@@ -296,14 +296,13 @@ impl<S: Storage> Learner<S> {
     /// Answers the linearizable reads whose quorum read is complete, and whose slot is applied
     /// (S10).
     fn answer_ready_reads(&mut self, effects: &mut Out) {
-        let Learner { admission, outbox, state, .. } = self;
+        let ready = self.quorum_reads.take_ready(self.state.machine.applied());
+        let mut handler = GetHandler::new(&mut self.admission, &mut self.outbox, &self.state);
+        handler.read_ahead(&ready);
         let mut queries = Vec::new();
-        for PendingRead { client, kind } in self.quorum_reads.take_ready(state.machine.applied()) {
+        for PendingRead { client, kind } in ready {
             match kind {
-                ReadKind::Gets(gets) => {
-                    GetHandler::new(admission, outbox, state)
-                        .answer(client, &gets.iter().collect::<Vec<_>>());
-                }
+                ReadKind::Gets(gets) => handler.answer(client, &gets.iter().collect::<Vec<_>>()),
                 ReadKind::Query(query) => queries.push((client, query)),
                 ReadKind::CatchUp => self.quorum_reads.on_caught_up(),
             }
@@ -741,6 +740,7 @@ impl<S: Storage> Role for Learner<S> {
 
     fn end_of_batch(&mut self, effects: &mut Out) {
         self.handle_arrived_watches(effects);
+        self.apply_loop().run_deferred(effects);
         self.replication.end_of_batch(&mut self.snapshot_receiver, &self.state, effects);
         self.checkpoints.end_of_batch(effects);
         self.answer_ready_reads(effects);

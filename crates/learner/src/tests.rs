@@ -17,6 +17,7 @@ mod narrow_links;
 mod quorum_reads;
 mod range_delete;
 mod range_queries;
+mod read_ahead;
 mod relay;
 mod replication;
 mod restart;

@@ -243,6 +243,11 @@ impl<S: Storage> Storage for RangeDeleteStorage<S> {
     }
 
     #[inline]
+    fn read_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        self.engine.read_ahead(keys);
+    }
+
+    #[inline]
     fn put(
         &mut self,
         key: &[u8],

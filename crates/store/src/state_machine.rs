@@ -282,6 +282,17 @@ impl<S: Storage> StateMachine<S> {
         slots
     }
 
+    /// Offers the keys of `values`, which will be applied next, to [`Storage::read_ahead`]. Returns
+    /// the number of slots from which the storage has taken keys.
+    #[doc(hidden)]
+    pub fn read_ahead<'a>(&self, values: impl Iterator<Item = &'a Value>) -> u64 {
+        let mut slots = 0;
+        let commands = values.inspect(|_| slots += 1).flat_map(|value| commands(value.bytes()).flatten());
+        let keys = |command| prefetch_key(&command).into_iter().chain(txn_prefetch_keys(command));
+        self.storage.read_ahead(commands.flat_map(keys));
+        slots
+    }
+
     /// The maximum number of open sessions to enforce when `actor` opens one more. If `actor` has
     /// used up its share of the sessions, this is 0, so that the new session is refused.
     fn session_limit(&self, actor: Option<Actor<&str>>, batch_version: BatchVersion) -> u64 {

@@ -65,6 +65,11 @@ pub trait Storage {
     /// Prefetch hint: these keys will be read or written next. The default does nothing.
     fn expect<'a>(&self, _keys: impl Iterator<Item = &'a [u8]>) {}
 
+    /// Prefetch hint: several slots or requests are waiting, and will use these keys in this order.
+    /// An engine takes only as many keys as it wants to read at once, which by default is none.
+    #[doc(hidden)]
+    fn read_ahead<'a>(&self, _keys: impl Iterator<Item = &'a [u8]>) {}
+
     /// Sets `key`. `stamp` computes the new key metadata from the previous record; that metadata is
     /// returned.
     fn put(

@@ -5,7 +5,6 @@
 //! of the specification).
 
 use std::cell::RefCell;
-use std::collections::HashMap;
 use std::fmt;
 use std::ops::{Bound, ControlFlow};
 
@@ -15,6 +14,7 @@ use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 use synod_store::{Record, RecordRef, Snapshot, Storage};
 
+use super::background_drop::drop_in_background;
 use super::encoding;
 use super::error::retry_read;
 use super::flush::Flusher;
@@ -22,25 +22,22 @@ use super::gaps::Gaps;
 use super::options::Options;
 use super::overlay::Overlay;
 use super::owner::StoreFormat;
-use super::parallel_io::{drop_in_background, read_parallel};
+use super::prefetch::{Prefetched, Prefetcher};
 use super::snapshot::DiskSnapshot;
 use super::span_counts::SpanCounts;
 use super::tree::Tree;
 
-/// The maximum number of keys in one prefetch.
-const MAX_PREFETCH_KEYS: Cap<usize> = Cap::size(256, 1..=4);
-/// A request with fewer keys isn't prefetched, because so few keys wouldn't be read in parallel
-/// anyway.
+/// The maximum number of keys in the prefetch for one slot or one command.
+const MAX_PREFETCH_KEYS: Cap<usize> = Cap::size(4_096, 1..=4);
+/// The maximum number of keys in a prefetch for several slots, or for gets. Nothing is answered
+/// until all of them are read.
+const READ_AHEAD_KEYS: Cap<usize> = Cap::size(512, 1..=4);
+/// Unless the store is cold, a request with fewer keys isn't prefetched, which saves copying its
+/// records.
 const MIN_PREFETCH_KEYS: usize = 5;
-/// A prefetched value above this many bytes isn't kept. When it is needed, it is read again from
-/// the block cache.
-const MAX_PREFETCH_VALUE_BYTES: Cap<usize> = Cap::size(32 << 10, 1..=40);
 /// After some deletes, a short scan looks for a [gap](super::gaps), which is a range with only
 /// tombstones. That scan reads at most this many bytes.
 const PROBE_BYTES: u64 = 512 << 10;
-
-/// Records that were read ahead from the tree. `None` means that the key doesn't exist.
-type Prefetched = HashMap<Vec<u8>, Option<Record>>;
 
 /// Keys on disk, with an overlay in memory for the writes since the last checkpoint.
 pub struct DiskStorage {
@@ -50,9 +47,7 @@ pub struct DiskStorage {
     /// The writes that the checkpoint in progress is storing in the tree. `None` once that
     /// checkpoint is durable.
     frozen: Option<Overlay>,
-    /// Records from the tree that the next slots will need. They are discarded whenever an overlay
-    /// is dropped, because that overlay may have held newer versions of them.
-    prefetched: RefCell<Prefetched>,
+    prefetcher: Prefetcher,
     gaps: RefCell<Gaps>,
     counts: SpanCounts,
     /// Bytes of the values that were deleted since the last checkpoint began.
@@ -71,14 +66,14 @@ pub struct DiskStorage {
 
 impl DiskStorage {
     pub(super) fn new(tree: Tree, checkpoint_len: Option<u64>, options: Options) -> DiskStorage {
-        let Options { spill_bytes, most_overlay_bytes, .. } = options;
+        let Options { spill_bytes, most_overlay_bytes, cache_bytes } = options;
         let len = checkpoint_len.unwrap_or(0);
         let (live, frozen, has_checkpoint) = (Overlay::default(), None, checkpoint_len.is_some());
         DiskStorage {
             tree,
             live,
             frozen,
-            prefetched: RefCell::default(),
+            prefetcher: Prefetcher::new(cache_bytes),
             gaps: RefCell::default(),
             counts: SpanCounts::default(),
             deleted_bytes: 0,
@@ -104,34 +99,37 @@ impl DiskStorage {
         self.live.get(key).or_else(|| self.frozen.as_ref()?.get(key))
     }
 
-    /// The keys that are in neither overlay, up to the limit of one prefetch.
-    fn on_disk<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<&'a [u8]> {
-        keys.filter(|key| self.in_overlay(key).is_none()).take(MAX_PREFETCH_KEYS.get()).collect()
+    /// The keys that are in neither overlay.
+    fn on_disk<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = &'a [u8]> {
+        keys.filter(|key| self.in_overlay(key).is_none())
     }
 
-    /// Reads keys from the tree in parallel.
-    fn prefetch(&self, mut keys: Vec<&[u8]>) -> Prefetched {
-        keys.dedup();
-        let tables = self.tree.tables();
-        // Errors are ignored here. The read is repeated when its record is needed, and any error is
-        // handled then.
-        let found = read_parallel(&keys, |key| match tables.get(&encoding::record_key(key)).ok()? {
-            Some(bytes) if bytes.len() > MAX_PREFETCH_VALUE_BYTES.get() => None,
-            found => found.map(|bytes| encoding::decode(key, &bytes)).transpose().ok(),
-        });
-        keys.iter().zip(found).filter_map(|(key, found)| Some((key.to_vec(), found?))).collect()
+    /// Prefetches the records for a multi-get of `keys`. Returns `None` if that isn't worthwhile,
+    /// or has been done for several multi-gets together.
+    fn prefetch_gets(&self, keys: &[&[u8]]) -> Option<Prefetched> {
+        let min_keys = if self.prefetcher.readers().is_cold() { 2 } else { MIN_PREFETCH_KEYS };
+        if keys.len() < min_keys {
+            return None;
+        }
+
+        let keys = Vec::from_iter(self.on_disk(keys.iter().copied()));
+        if self.prefetcher.upcoming().covers(&keys) {
+            return None;
+        }
+        Some(self.prefetcher.read(&self.tree.tables(), keys))
     }
 
     /// Looks up a key in the overlays and the prefetched records. The outer `None` means that the
     /// tree must be read, and the inner `None` that the key doesn't exist.
     fn known<'a>(&'a self, key: &[u8], prefetched: &'a Prefetched) -> Option<Option<&'a Record>> {
-        self.in_overlay(key).or_else(|| prefetched.get(key).map(Option::as_ref))
+        self.in_overlay(key).or_else(|| prefetched.get(key))
     }
 
     /// Reads a key's record from the tree, and passes it to `visit` without copying it out of its
     /// block.
     fn read<T>(&self, key: &[u8], visit: impl FnOnce(Option<RecordRef<'_>>) -> T) -> T {
-        let stored = retry_read(|| Ok(self.tree.tables().get(&encoding::record_key(key))?));
+        let read = || retry_read(|| Ok(self.tree.tables().get(&encoding::record_key(key))?));
+        let stored = self.prefetcher.readers().read_one(read);
         let stored = stored.unwrap_or_else(|error| self.tree.fail_stop(error));
         let record = stored.as_ref().map(|bytes| encoding::borrow(key, bytes)).transpose();
         visit(record.unwrap_or_else(|error| self.tree.fail_stop(error)))
@@ -148,7 +146,7 @@ impl DiskStorage {
     /// disk is full, the overlay stays in memory, and the spill is retried when the overlay has
     /// doubled in size.
     fn spill(&mut self) {
-        self.prefetched.take();
+        self.prefetcher.clear();
         self.gaps.get_mut().on_overlay_end(&self.live);
         match self.flusher().spill(&self.live) {
             Ok(()) => (self.live, self.spill_at_bytes) = (Overlay::default(), self.spill_bytes),
@@ -174,20 +172,18 @@ impl Storage for DiskStorage {
     const IS_SLOW: bool = true;
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        match self.known(key, &self.prefetched.borrow()) {
+        match self.known(key, &self.prefetcher.upcoming()) {
             Some(known) => known.cloned(),
             None => self.read(key, |record| record.map(RecordRef::to_record)),
         }
     }
 
     fn show(&self, keys: &[&[u8]], mut visit: impl FnMut(usize, Option<RecordRef<'_>>)) {
-        for (part, some) in keys.chunks(MAX_PREFETCH_KEYS.get()).enumerate() {
-            let prefetched = match some.len() {
-                ..MIN_PREFETCH_KEYS => Prefetched::new(),
-                _ => self.prefetch(self.on_disk(some.iter().copied())),
-            };
-            for (number, key) in (part * MAX_PREFETCH_KEYS.get()..).zip(some) {
-                match self.known(key, &prefetched) {
+        for (part, some) in keys.chunks(READ_AHEAD_KEYS.get()).enumerate() {
+            let own = self.prefetch_gets(some);
+            let upcoming = self.prefetcher.upcoming();
+            for (number, key) in (part * READ_AHEAD_KEYS.get()..).zip(some) {
+                match self.known(key, own.as_ref().unwrap_or(&upcoming)) {
                     Some(known) => visit(number, known.map(RecordRef::of)),
                     None => self.read(key, |record| visit(number, record)),
                 }
@@ -196,10 +192,14 @@ impl Storage for DiskStorage {
     }
 
     fn expect<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        let keys = self.on_disk(keys);
-        // The keys may already have been prefetched for earlier slots.
-        if !keys.iter().all(|key| self.prefetched.borrow().contains_key(*key)) {
-            self.prefetched.replace(self.prefetch(keys));
+        let keys = self.on_disk(keys).take(MAX_PREFETCH_KEYS.get()).collect();
+        self.prefetcher.expect(|| self.tree.tables(), keys);
+    }
+
+    fn read_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        // If reads hit a cache, larger batches gain nothing, and finding their keys takes time.
+        if self.prefetcher.readers().is_cold() {
+            self.expect(keys.take(READ_AHEAD_KEYS.get()));
         }
     }
 
@@ -313,7 +313,7 @@ impl Storage for DiskStorage {
     fn thaw(&mut self) {
         let bytes = self.frozen.as_ref().map_or(0, Overlay::bytes);
         drop_in_background(self.frozen.take(), bytes);
-        self.prefetched.take();
+        self.prefetcher.clear();
         self.has_checkpoint = true;
     }
 }

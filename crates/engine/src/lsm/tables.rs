@@ -15,10 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use lsm_tree::{AbstractTree, AnyTree, SeqNo, UserKey, UserValue};
 use synod_store::Record;
 
+use super::background_drop::drop_in_background;
 use super::error::{EngineError, retry_read};
 use super::internals::{self, Filter, InternalValue, KeyRange, Table};
 use super::long_keys::{self, STEM_BYTES, Unpacker};
-use super::parallel_io::drop_in_background;
 use super::run_heap::RunHeap;
 use super::{block_prefix, encoding};
 use crate::integrity::lock;

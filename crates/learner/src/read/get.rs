@@ -11,7 +11,7 @@ use synod_protocol::message::{Consistency, Read, Reads, ReadsBuilder};
 use synod_protocol::metamorphic::Cap;
 use synod_store::Storage;
 
-use super::quorum_read::QuorumReads;
+use super::quorum_read::{PendingRead, QuorumReads, ReadKind};
 use crate::admission::{Admission, Job, Rejection, Request};
 use crate::outbox::Outbox;
 use crate::replication::Demand;
@@ -81,6 +81,21 @@ impl<'a, S: Storage> GetHandler<'a, S> {
             }
         }
         queue.enqueue_gets(from, queued.finish(), demand);
+    }
+
+    /// Lets a storage on disk read the keys of several messages in parallel, before they are
+    /// answered one by one. Under fair scheduling, a tenant's reads must wait for its turn instead.
+    #[inline]
+    pub(crate) fn read_ahead(&self, ready: &[PendingRead]) {
+        if !S::IS_SLOW || ready.len() < 2 || self.admission.is_scheduling() {
+            return;
+        }
+
+        let messages = ready.iter().filter_map(|read| match &read.kind {
+            ReadKind::Gets(gets) => Some(gets),
+            ReadKind::Query(_) | ReadKind::CatchUp => None,
+        });
+        self.state.machine.storage().read_ahead(messages.flat_map(|gets| gets.iter()).map(|get| get.key));
     }
 
     /// Answers gets from the applied state.

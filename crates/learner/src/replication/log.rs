@@ -122,6 +122,17 @@ impl Log {
         self.buffer.waiting().get(&self.next())
     }
 
+    /// The values of the next slots, up to the first that is missing.
+    pub(crate) fn ready(&self) -> impl Iterator<Item = &Value> {
+        let waiting = self.buffer.waiting().iter().zip(self.next().0..);
+        waiting.take_while(|((slot, _), expected)| slot.0 == *expected).map(|((_, value), _)| value)
+    }
+
+    /// Whether the buffer can take `value` without discarding a slot.
+    pub(crate) fn has_space_for(&self, value: &Value) -> bool {
+        self.buffered_bytes + cost(value) <= self.max_buffer_bytes
+    }
+
     /// A snapshot was installed: every slot below `next` is applied.
     pub(super) fn skip_to(&mut self, next: Slot) {
         self.buffer.skip_to(next);

@@ -266,12 +266,17 @@ pub(crate) fn txn_prefetch_keys(command: Command<'_>) -> Vec<&[u8]> {
     let decoded: Result<FlatTxn<&[u8]>, _> = wire::decode_command(body);
     let Ok(FlatTxn { conditions, steps, .. }) = decoded else { return Vec::new() };
     let tested = conditions.iter().filter_map(|Condition { keys, .. }| keys.single().map(|_| keys.first));
-    let changed = steps.iter().filter_map(|step| match step {
+    let used = steps.iter().filter_map(|step| match step {
         Action::Put { key, .. } => Some(*key),
-        Action::Delete(keys) => keys.single().map(|_| keys.first),
-        Action::Read(_) | Action::Txn => None,
+        Action::Delete(keys) | Action::Read(keys) => keys.single().map(|_| keys.first),
+        Action::Txn => None,
     });
-    tested.chain(changed).collect()
+
+    // A transaction usually names each key several times: in a condition, and in both branches.
+    let mut keys = Vec::from_iter(tested.chain(used));
+    keys.sort_unstable();
+    keys.dedup();
+    keys
 }
 
 /// Refuses a transaction that puts a key twice, or both puts and deletes it: a key has only one
