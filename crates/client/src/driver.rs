@@ -90,6 +90,8 @@ pub(crate) struct Driver {
     is_gateway: bool,
     /// Whether range queries outlast their deadlines while they make progress.
     waits_for_progress: bool,
+    /// Whether the program has chosen a learner. If so, a learner in this process isn't preferred.
+    has_chosen_learner: bool,
     /// Only a frugal client has one.
     crowd: Option<Arc<Crowd>>,
     start: Instant,
@@ -136,6 +138,7 @@ impl Driver {
             session,
             is_gateway,
             waits_for_progress: false,
+            has_chosen_learner: false,
             crowd: None,
             configured,
             cluster,
@@ -293,6 +296,7 @@ impl Driver {
                 self.session.set_cluster_unknown(self.cluster_id.is_none());
                 self.session.set_refusal(None);
                 self.session.on_link_up(node, now);
+                self.update_home();
             }
             Event::Message(message) => {
                 self.slow_writes.find_overdue(&self.session, now);
@@ -409,8 +413,16 @@ impl Driver {
                 debug!(number = cluster.members, "switched to a new member list");
                 self.cluster = Arc::new(cluster);
                 self.session.on_members(&self.cluster, now);
+                self.update_home();
             }
         }
+    }
+
+    /// Tells the session which learner runs in this process. That may change after the client was
+    /// created, for example while a server joins its cluster.
+    fn update_home(&mut self) {
+        let home = if self.has_chosen_learner { None } else { synod_link::local_learner(&self.cluster) };
+        self.session.set_home(home);
     }
 
     #[cold]
@@ -420,6 +432,8 @@ impl Driver {
             self.cluster = Arc::new(self.affiliation.attached_to(&cluster));
             self.session.on_members(&self.cluster, now);
         }
+        self.has_chosen_learner = true;
+        self.update_home();
         self.session.attach_to(learner, now);
     }
 
