@@ -117,56 +117,83 @@ impl Remedy<'_> {
 
         match (self, deployment) {
             (Remedy::Form, LikeEtcd) => "a new cluster forms once all its members answer".into(),
-            (Remedy::Form, _) => "a new cluster needs `synod admin form` first, unless its servers form it".into(),
-            (Remedy::FinishFormation, LikeEtcd) => "see its member's log".into(),
-            (Remedy::FinishFormation, _) => "see `synod admin form`".into(),
-            (Remedy::RestoreWithoutSilent, LikeEtcd) => {
-                "stop the others, start one member with --force-new-cluster, and bring the rest in with `etcdctl member add`, \
-                 each with an empty data directory".into()
+            (Remedy::Form, _) => {
+                "a new cluster must first be formed with `synod admin form`, unless its servers form it \
+                 automatically"
+                    .into()
             }
-            (Remedy::FormWithoutSilent, LikeEtcd) => "leave them out of every member's --initial-cluster".into(),
+            (Remedy::FinishFormation, LikeEtcd) => {
+                "check the log of the member that runs this acceptor".into()
+            }
+            (Remedy::FinishFormation, _) => "run `synod admin form` to finish forming the cluster".into(),
+            (Remedy::RestoreWithoutSilent, LikeEtcd) => {
+                "stop the other members, start one member with --force-new-cluster, and add the rest with \
+                 `etcdctl member add`, each with an empty data directory"
+                    .into()
+            }
+            (Remedy::FormWithoutSilent, LikeEtcd) => {
+                "leave them out of every member's --initial-cluster".into()
+            }
             (Remedy::RestoreWithoutSilent, _) => format!(
-                "{}. If those hosts may boot again with their old data, load the backup with `synod admin recover BACKUP`: \
-                 that stops them when they return, and `synod restore` doesn't",
+                "{}. If those hosts may boot again with their old data, load the backup with `synod admin \
+                 recover BACKUP`. Unlike `synod restore`, that command makes the old members stop when \
+                 they return",
                 Remedy::FormWithoutSilent.worded(deployment)
             ),
             (Remedy::FormWithoutSilent, _) => {
-                "leave their hosts out of the cluster file, and restart the others with that file; `synod admin change --add` \
-                 brings them in later".into()
+                "leave their hosts out of the cluster file, and restart the other members with that file \
+                 (you can add the hosts later with `synod admin change --add`)"
+                    .into()
             }
 
-            (Remedy::OpenDisk(_), LikeEtcd) => "its member forms a cluster or joins one, or says why it can't".into(),
+            (Remedy::OpenDisk(_), LikeEtcd) => {
+                "its member will form or join a cluster, or log why it can't".into()
+            }
             (Remedy::OpenDisk(id), _) => format!(
-                "{}; if the cluster is formed already: {}, or --add",
+                "{}. If the cluster is already formed, {}. To add a new acceptor, use `synod admin change \
+                 --add`",
                 Remedy::Form.worded(deployment),
                 Remedy::FindOrReplaceDisk(id).worded(deployment)
             ),
             (Remedy::FindOrReplaceDisk(id), _) => format!(
-                "is the disk mounted? If the old one is lost, let this disk in with {}",
+                "check that the acceptor's disk is mounted. If the old disk is lost, admit the empty one \
+                 with {}",
                 deployment.replacement(id)
             ),
             (Remedy::NewDisk, Daemons) => NEW_DISK.into(),
             (Remedy::NewDisk, Server) => {
-                "keep its data directory as it is; once `synod status` says that a quorum of acceptors is up without it, move \
-                 that directory aside, restart this server, and run `synod admin change --replace` with the acceptor's name".into()
+                "keep the acceptor's data directory as it is. Once `synod status` shows that the other \
+                 acceptors have a quorum, move that directory aside, restart this server, and run `synod \
+                 admin change --replace` with the acceptor's name"
+                    .into()
             }
             // Only advise keeping the directory, because it may be the best copy of the data that
             // is left. The member gives further advice after it has checked the other members.
             (Remedy::NewDisk, LikeEtcd) => "keep its data directory as it is".into(),
             (Remedy::NewDirectory, LikeEtcd) => {
-                format!("if it is lost and the other members serve, {}", Remedy::Replace(None).worded(deployment))
+                format!(
+                    "if the directory is lost and the other members have a quorum, {}",
+                    Remedy::Replace(None).worded(deployment)
+                )
             }
             (Remedy::NewDirectory, _) => {
-                "if it is lost, check with `synod status` that the cluster works without this process, and start it with a new \
-                 directory: then let an acceptor in with `synod admin change --replace`; a learner fetches the state from a peer".into()
+                "if the directory is lost, check with `synod status` that the cluster works without this \
+                 process, and start the process with a new directory. An acceptor must then be admitted \
+                 with `synod admin change --replace`. A learner fetches a snapshot automatically"
+                    .into()
             }
 
             (Remedy::Add, LikeEtcd) => {
-                "run `etcdctl member add`, and start it with an empty data directory and --initial-cluster-state existing".into()
+                "run `etcdctl member add`, and start the new member with an empty data directory and \
+                 --initial-cluster-state existing"
+                    .into()
             }
-            (Remedy::Add, _) => "`synod admin change` makes it one".into(),
+            (Remedy::Add, _) => "add it with `synod admin change`".into(),
             (Remedy::AddMember(EtcdMember { name, peer_urls, .. }), _) => {
-                format!("run `etcdctl member add {name} --peer-urls {}`, then start it again", peer_urls.join(","))
+                format!(
+                    "run `etcdctl member add {name} --peer-urls {}`, then start it again",
+                    peer_urls.join(",")
+                )
             }
             (Remedy::Replace(Some(EtcdMember { id, name, peer_urls })), _) => format!(
                 "run `etcdctl member remove {id:x}` and `etcdctl member add {name} --peer-urls {}`, then start it with an empty \
@@ -174,23 +201,32 @@ impl Remedy<'_> {
                 peer_urls.join(",")
             ),
             (Remedy::Replace(None), LikeEtcd) => {
-                "run `etcdctl member remove` and `etcdctl member add` for this one, and start it with an empty data directory".into()
+                "run `etcdctl member remove` and `etcdctl member add` for this member, and start it with \
+                 an empty data directory"
+                    .into()
             }
             (Remedy::Replace(None), _) => {
-                "start it with an empty one, and run `synod admin change --replace` for its acceptor, with a current cluster file".into()
+                "start the server with an empty data directory, and run `synod admin change --replace` \
+                 for its acceptor, with a current cluster file"
+                    .into()
             }
             (Remedy::ReplaceWithoutList(id), _) => {
-                format!("move {id} out of this directory, start again, and run {}", Server.replacement(id))
+                format!(
+                    "move {id} out of this directory, start the member again, and run {}",
+                    Server.replacement(id)
+                )
             }
             (Remedy::UpdateMember(EtcdMember { id, peer_urls, .. }), _) => {
                 format!("run `etcdctl member update {id:x} --peer-urls {}`", peer_urls.join(","))
             }
 
             (Remedy::Recover, LikeEtcd) => {
-                "start the member that has the newest data with --force-new-cluster, which takes a rolled-back or damaged \
-                 directory too; or give all directories to `synod --cluster DIR/member/cluster.toml admin recover --save FILE`".into()
+                "start the member that has the newest data with --force-new-cluster, which also accepts a \
+                 rolled-back or corrupt directory. Alternatively, pass all data directories to `synod \
+                 --cluster DIR/member/cluster.toml admin recover --save FILE`"
+                    .into()
             }
-            (Remedy::Recover, _) => "see `synod admin recover`".into(),
+            (Remedy::Recover, _) => "recover the data into a new cluster with `synod admin recover`".into(),
         }
     }
 }

@@ -105,16 +105,16 @@ pub enum ClusterError {
         what: &'static str,
     },
     /// A table without entries.
-    #[error("a cluster needs at least one [[{0}]] with id and address")]
+    #[error("a cluster needs at least one [[{0}]] entry with an id and an address")]
     Missing(&'static str),
     /// An observer with the id of a learner.
-    #[error("[[observers]] has id {}, which a learner has: use another one", .0.0)]
+    #[error("[[observers]] has id {}, which a learner already uses; give the observer another id", .0.0)]
     Observer(LearnerId),
     /// Impossible quorum sizes.
     #[error("[quorum]: {0}")]
     Quorum(#[from] QuorumError),
     /// A number out of its range.
-    #[error("{key} = {value} doesn't work: it must be {needed}")]
+    #[error("{key} = {value} is invalid: it must be {needed}")]
     Number {
         /// The key with its table.
         key: String,
@@ -207,7 +207,7 @@ impl File {
             (_, Some(priority)) => Err(ClusterError::Number {
                 key: format!("priority of {node}"),
                 value: (*priority).into(),
-                needed: "left out, since only proposers lead".into(),
+                needed: "omitted, because only proposers have a priority".into(),
             }),
         });
         locations.collect()
@@ -330,7 +330,11 @@ fn check_numbers(limits: &Limits, tuning: &Tuning) -> Result<(), ClusterError> {
         ("heal_bytes", tuning.heal_bytes),
     ] {
         if value > max_chunk {
-            return number(&format!("[tuning] {key}"), value, format!("{max_chunk} or less, to fit a frame"));
+            return number(
+                &format!("[tuning] {key}"),
+                value,
+                format!("{max_chunk} or less, to fit into one network message"),
+            );
         }
     }
     let ranges = [
@@ -418,7 +422,7 @@ mod tests {
         let gateway = format!("gateways = [\"127.0.0.1:7101\"]\n{SMALL}");
         assert!(refused(&gateway).contains("of a gateway is used twice"));
         let observer = format!("{SMALL}\n[[observers]]\nid = 1\naddress = \"127.0.0.1:1\"");
-        assert!(refused(&observer).contains("which a learner has"));
+        assert!(refused(&observer).contains("which a learner already uses"));
         assert!(refused(&format!("{SMALL}\n[quorum]\nphase1 = 1\nphase2 = 2")).contains("[quorum]"));
         assert!(refused(&format!("{SMALL}\n[tuning]\nspeed = 11")).contains("speed"));
         assert!(refused(&format!("{SMALL}\n[limits]\nvalue_bytes = 0")).contains("value_bytes = 0"));

@@ -110,35 +110,35 @@ pub struct FileReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RoleProblem {
-    #[error(
-        "it suspects divergence: its state differs from a peer's; `synod admin divergence` says what to do"
-    )]
+    #[error("suspected divergence: its state differs from another learner's; run `synod admin divergence`")]
     Diverged,
     #[error("its disk is read-only")]
     ReadOnlyDisk,
-    #[error("it isn't open: `synod status` says what to do")]
+    #[error("it hasn't joined a cluster: the cluster isn't formed yet, or this disk hasn't been admitted")]
     NotOpen,
     #[error("its disk is full")]
     FullDisk,
-    #[error("its vote doesn't count, since {0}")]
+    #[error("its vote doesn't count, because {0}")]
     NoVote(&'static str),
-    #[error("it is fetching the state")]
+    #[error("it is fetching a snapshot")]
     FetchingState,
     #[error("it is catching up")]
     CatchingUp,
-    #[error("its disk has no room for checkpoints")]
+    #[error("its disk has no free space for checkpoints")]
     NoCheckpoints,
-    #[error("the state that it has fetched isn't on its disk yet")]
+    #[error("the snapshot that it fetched isn't saved to disk yet")]
     UnsavedState,
-    #[error("its certificate has expired, so it can't reconnect to other members: renew it")]
+    #[error(
+        "its certificate has expired, so it can't reconnect to other members until the certificate is renewed"
+    )]
     ExpiredCertificate,
-    #[error("other members would refuse its certificate on a new connection: `synod status` says why")]
+    #[error("other members would refuse its certificate on a new connection")]
     RefusedCertificate,
     #[error("its host name doesn't resolve, so it hasn't started: check DNS and /etc/hosts")]
     Unresolved,
-    #[error("it reaches no quorum of acceptors")]
+    #[error("it can't reach a quorum of acceptors")]
     CutOff,
-    #[error("the size quota refuses writes: delete keys, or raise it")]
+    #[error("writes are refused because the storage quota is reached: delete keys, or raise the quota")]
     StoreFull,
 }
 
@@ -277,10 +277,11 @@ impl std::fmt::Display for Symptom {
             Symptom::SlowPeer { peer, round_trip_ms, usual_ms } => {
                 write!(
                     f,
-                    "{peer} or the link to it is slow: a round trip takes {round_trip_ms} ms, usually {usual_ms}"
+                    "{peer} or the link to it is slow: a round trip takes {round_trip_ms} ms, usually \
+                     {usual_ms} ms"
                 )
             }
-            Symptom::Unreachable(peer) => write!(f, "it doesn't reach {peer}"),
+            Symptom::Unreachable(peer) => write!(f, "it can't reach {peer}"),
         }
     }
 }

@@ -210,7 +210,7 @@ impl Profile {
     /// The error message for a process of the cluster `own` that has reached a process of this
     /// cluster instead.
     pub fn instead_of(&self, own: &Profile) -> String {
-        format!("it belongs to another cluster: to {self}, not to {own}")
+        format!("it belongs to another cluster, {self}, instead of {own}")
     }
 
     /// Whether the cluster records that it was created by a disaster recovery.

@@ -38,8 +38,8 @@ pub enum QuorumError {
     },
     /// A Phase-1 and a Phase-2 quorum may share no acceptor. Then two values could be chosen.
     #[error(
-        "a Phase-1 quorum of {phase1} and a Phase-2 quorum of {phase2} of {acceptors} acceptors may share none: \
-         phase1 + phase2 must be more than {acceptors}"
+        "a Phase-1 quorum of {phase1} and a Phase-2 quorum of {phase2} of {acceptors} acceptors might not \
+         overlap: phase1 + phase2 must be more than {acceptors}"
     )]
     Disjoint {
         /// Phase-1 size asked for.

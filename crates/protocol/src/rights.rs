@@ -214,13 +214,13 @@ pub enum RightsChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum RightsError {
     /// The user exists already.
-    #[error("there is such a user already")]
+    #[error("the user already exists")]
     UserExists,
     /// There is no such user.
     #[error("there is no such user")]
     NoUser,
     /// The role exists already.
-    #[error("there is such a role already")]
+    #[error("the role already exists")]
     RoleExists,
     /// There is no such role.
     #[error("there is no such role")]
@@ -229,25 +229,25 @@ pub enum RightsError {
     #[error("the user doesn't have that role")]
     NotGiven,
     /// The role has no permission on exactly this range.
-    #[error("the role has no right to exactly these keys")]
+    #[error("the role has no permission for exactly this key range")]
     NotGranted,
     /// A user without a name.
-    #[error("a user needs a name")]
+    #[error("the user name is empty")]
     UnnamedUser,
     /// A role without a name.
-    #[error("a role needs a name")]
+    #[error("the role name is empty")]
     UnnamedRole,
     /// Logins can't be required without the user `root`.
-    #[error("first add the user `root`: otherwise nobody could change anything")]
+    #[error("the user `root` must exist before authentication is enabled")]
     NoRoot,
     /// Logins can't be required while the user `root` lacks the role `root`.
-    #[error("first give the user `root` the role `root`: otherwise nobody could change anything")]
+    #[error("the user `root` must have the role `root` before authentication is enabled")]
     RootWithoutRole,
     /// The user `root` and its role can't be removed while logins are required.
-    #[error("the user `root` and the role `root` stay as long as clients must log in")]
+    #[error("the user `root` and its role `root` can't be removed while authentication is enabled")]
     RootStays,
     /// Users, roles and permissions together would exceed their size limit.
-    #[error("there are too many users, roles and rights: together they may take 1 MiB")]
+    #[error("users, roles and permissions would exceed their combined size limit of 1 MiB")]
     TooMuch,
 }
 

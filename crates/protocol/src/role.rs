@@ -261,7 +261,7 @@ type AllReleased<T> = (Released<T>, Option<Box<ControlEffects>>);
 
 /// A message that its sender may not send. Its connection is closed, and nothing else changes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{from} may not send this: {why}")]
+#[error("protocol violation by {from}: {why}")]
 pub struct ProtocolViolation {
     /// The sender.
     pub from: NodeId,

@@ -67,7 +67,7 @@ impl ClusterVersion {
     pub fn adds(self) -> &'static [&'static str] {
         match self.0 {
             2 => &[
-                "size limit",
+                "storage quota",
                 "per-user quotas",
                 "lease ownership",
                 "large transactions",
@@ -76,7 +76,7 @@ impl ClusterVersion {
             3 => &[
                 "replicated cluster version",
                 "refusal of older releases",
-                "switching logins on ends old tokens",
+                "enabling authentication invalidates old tokens",
             ],
             4 => &[
                 "refusal of release 0.1.1",
@@ -88,13 +88,13 @@ impl ClusterVersion {
             5 => &[
                 "refusal of release 0.1.2",
                 "keeping a lease that has other users' keys",
-                "a guarded peer port with etcd's flags",
-                "passwords for a real etcd in every snapshot",
+                "an authenticated peer port in etcd mode",
+                "etcd-compatible password hashes in every snapshot",
             ],
             6 => &[
                 "refusal of release 0.1.3",
                 "session ids that a reverted cluster doesn't repeat",
-                "raising the limit of a value",
+                "raising the value size limit",
             ],
             _ => &[],
         }

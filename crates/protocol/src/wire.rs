@@ -51,21 +51,21 @@ const CONTROL: [u8; 8] = [0, 0, 0, 0, 2, 0, 0, 0];
 #[derive(Debug, thiserror::Error)]
 pub enum WireError {
     /// Not a message of the expected kind.
-    #[error("not a message of this protocol: {0}")]
+    #[error("malformed message: {0}")]
     Malformed(String),
     /// There are bytes after the message.
-    #[error("{0} bytes too many after a message")]
+    #[error("{0} unexpected bytes after the end of a message")]
     Trailing(usize),
     /// The frame is too short.
-    #[error("the frame ends before its message does")]
+    #[error("the message is truncated")]
     Short,
     /// The peer isn't a Synod process.
     #[error("the other side isn't a Synod process")]
     NotSynod,
     /// The peer's release is too old.
     #[error(
-        "the other side's release is too old: it speaks the protocol up to version {newest}, and this one from version {} on; \
-         update the other side",
+        "the other side's release is too old: it supports protocol versions up to {newest}, but this \
+         process needs at least version {}; upgrade the other side",
         SUPPORTED_VERSIONS.oldest
     )]
     Older {
@@ -74,8 +74,8 @@ pub enum WireError {
     },
     /// The peer's release is too new.
     #[error(
-        "the other side's release is too new: it speaks the protocol from version {oldest} on, and this one up to version {}; \
-         update this side",
+        "the other side's release is too new: it needs at least protocol version {oldest}, but this \
+         process supports versions up to {}; upgrade this program",
         SUPPORTED_VERSIONS.newest
     )]
     Newer {
@@ -108,7 +108,7 @@ pub fn decode_frame<P: Payload>(mut body: Bytes) -> Result<P, WireError> {
     match (fill(&mut payload, &mut body), body.len()) {
         (false, _) => Err(WireError::Short),
         (true, 0) if payload.adds_up() => Ok(payload),
-        (true, 0) => Err(WireError::Malformed("its parts don't add up".into())),
+        (true, 0) => Err(WireError::Malformed("the lengths in the message are inconsistent".into())),
         (true, left) => Err(WireError::Trailing(left)),
     }
 }

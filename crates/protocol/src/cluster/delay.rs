@@ -28,7 +28,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         ];
         match (number.parse::<f64>(), units.iter().find(|(name, _)| *name == unit || number == text)) {
             (Ok(number), Some((_, unit_ns))) => (rest, ns) = (after, ns + number * unit_ns),
-            _ => return Err(format!("{text:?} isn't like 500ms, 5s or 1m30s")),
+            _ => return Err(format!("{text:?} isn't a duration like 500ms, 5s or 1m30s")),
         }
     }
     Ok(Duration::from_nanos(ns as u64))

@@ -202,7 +202,8 @@ pub(super) fn check_address(
         Ok(())
     } else {
         Err(refuse(
-            "is used twice; only an acceptor, a proposer and a learner may share one, in a synod-server",
+            "is used twice; only the acceptor, proposer and learner of one synod-server may share an \
+             address",
         ))
     }
 }

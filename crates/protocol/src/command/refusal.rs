@@ -28,30 +28,32 @@ pub enum Refusal {
     #[error("the session has expired or was closed")]
     NoSession,
     /// The sequence is below the lowest unacknowledged one, or too far above it.
-    #[error("the call's sequence is outside its session's window")]
+    #[error("the request's sequence number is outside its session's window")]
     OutsideWindow,
     /// A read or an ordinary write while the cluster is [loading](crate::Stage).
     #[error(
-        "a backup is being restored into this cluster: it serves no reads and takes no writes until that has ended; if it was broken \
-         off, run the same `synod restore`, `synod admin recover` or import again; `synod status` shows how far it is"
+        "a backup is being restored into this cluster, which serves no reads or writes until the restore \
+         has finished (if it was interrupted, run the same `synod restore`, `synod admin recover` or \
+         import again)"
     )]
     Restoring,
     /// A restore into a cluster that has applied writes, or has been restored.
     #[error(
-        "this cluster has taken writes or was restored already (revision {revision}): a backup can be restored only into a \
-         new, empty cluster"
+        "this cluster has already been written to or restored (it is at revision {revision}), and a \
+         backup can be restored only into a new, empty cluster"
     )]
     NotEmpty {
         /// The cluster's revision.
         revision: Revision,
     },
     /// A restored record or the end of a restore has impossible revisions.
-    #[error("the backup has impossible revisions: it is damaged, or not from a Synod cluster")]
+    #[error("the backup contains invalid revisions, so it is corrupt or not from a Synod cluster")]
     BadRevision,
     /// Another backup is being restored.
     #[error(
-        "another backup (checksum {backup:016x}) is being restored into this cluster: finish that with the `synod restore` or `synod admin \
-         recover` that began it, with the same files and flags; or restore this file into another new cluster"
+        "another backup (checksum {backup:016x}) is being restored into this cluster (to finish that \
+         restore, repeat its `synod restore` or `synod admin recover` command with the same files and \
+         flags, or else restore this file into another new cluster)"
     )]
     OtherBackup {
         /// The checksum of the backup that is being restored.
@@ -59,7 +61,8 @@ pub enum Refusal {
     },
     /// A malformed transaction: its lists are inconsistent, or it exceeds a limit.
     #[error(
-        "this can't be one transaction: it has more than {} conditions or steps, or is nested too deeply; until all learners are updated, it may have {} in a list, and {} in all",
+        "the transaction has more than {} conditions or operations, or is nested too deeply (until all \
+         learners are upgraded, the limits are {} per list and {} in total)",
         crate::txn::MAX_TXN_OPS,
         crate::txn::MAX_LIST_LEN_V1,
         crate::txn::MAX_TXN_OPS_V1
@@ -75,37 +78,42 @@ pub enum Refusal {
         limit: u64,
     },
     /// There is no such lease.
-    #[error("there is no such lease: it has ended, or never was")]
+    #[error("there is no such lease: it has expired, was revoked, or was never granted")]
     NoLease,
     /// The lease was granted already.
-    #[error("there is such a lease already: draw another number")]
+    #[error("a lease with this ID already exists")]
     LeaseExists,
     /// The cluster has too many leases.
-    #[error("the cluster, or this user, has {limit} leases already: end some, or attach more keys to each")]
+    #[error(
+        "the cluster or this user has reached the limit of {limit} leases (revoke some, or attach more keys \
+         to each lease)"
+    )]
     TooManyLeases {
         /// The limit, in leases.
         limit: u64,
     },
     /// The lease has too many keys.
-    #[error("the lease has {limit} keys already: attach more keys to another")]
+    #[error("the lease has reached the limit of {limit} keys (attach further keys to another lease)")]
     LeaseFull {
         /// The limit, in keys.
         limit: u64,
     },
     /// There is no such revision yet.
-    #[error("the cluster is only at revision {revision}")]
+    #[error("the requested revision is in the future: the cluster is only at revision {revision}")]
     Future {
         /// The cluster's revision.
         revision: Revision,
     },
     /// The user lacks the permission.
-    #[error("this user may not do that; `synod user list` shows what a user may do")]
+    #[error("permission denied for this user (an administrator can list permissions with `synod user list`)")]
     Denied,
     /// Clients of gateways must log in.
-    #[error("log in first: this cluster requires a user and a password")]
+    #[error("authentication is required: this cluster needs a user name and a password")]
     NotLoggedIn,
     /// The login has expired: the password was changed since, or the user was removed.
-    #[error("log in again: the password was changed, or the user removed")]
+    #[error(
+        "the login is no longer valid, because the password was changed or the user was removed (log in again)"
+    )]
     LoginOver,
     /// The change of users or roles is invalid.
     #[error(transparent)]
@@ -127,20 +135,27 @@ impl Refusal {
 
 fn too_long(limit: u64) -> String {
     let remedy = match limit {
-        0 => return "the cluster is full: delete keys, or raise `synod admin limit --total-bytes`".into(),
-        1..MAX_VALUE_BYTES => "`synod admin limit --value-bytes` raises that, up to 4 MiB",
-        MAX_VALUE_BYTES.. => "no limit is above 4 MiB, so split it",
+        0 => return "the cluster is full: it has reached its storage quota (delete keys, or raise the quota with \
+            `synod admin limit --total-bytes`)".into(),
+        1..MAX_VALUE_BYTES => "`synod admin limit --value-bytes` raises the limit, up to 4 MiB",
+        MAX_VALUE_BYTES.. => "the limit can't be raised above 4 MiB, so split the data",
     };
     format!(
-        "the value, or the whole transaction, is longer than this cluster's limit of {limit} bytes: {remedy}"
+        "the value, or the whole transaction, is longer than this cluster's limit of {limit} bytes \
+         ({remedy})"
     )
 }
 
 fn too_many(limit: u64) -> String {
     match limit {
-        0 => "this user's watches and answers would take too much memory: end watches, ask for less, or raise `held_bytes`".into(),
+        0 => {
+            "this user's watches and responses would exceed the user's memory quota (cancel watches, request \
+             less data, or raise `held_bytes`)"
+                .into()
+        }
         _ => format!(
-            "a transaction may read {limit} keys at most, and until all learners are updated remove as many: do it in parts"
+            "a transaction may read at most {limit} keys, and the same limit applies to deletions until \
+             all learners are upgraded (split the transaction)"
         ),
     }
 }

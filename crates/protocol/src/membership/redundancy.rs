@@ -39,7 +39,11 @@ impl SpareDisks {
             1 => format!("1 {kind}'s disk"),
             _ => format!("{count} {kind}s' disks"),
         };
-        let lone = if learners == 1 { ": with a lone learner, one disk has everything" } else { "" };
+        let lone = if learners == 1 {
+            ": there is only one learner, so its disk holds the only full copy of the data"
+        } else {
+            ""
+        };
         format!("{} and {}{lone}", disks(self.acceptors, "acceptor"), disks(self.learners, "learner"))
     }
 }

@@ -128,11 +128,11 @@ impl Roster {
     pub fn validation_error(&self) -> Option<&'static str> {
         let named = |id: AcceptorId| self.disks.contains_key(&id) && self.addresses.contains_key(&id.into());
         if !self.quorums.is_valid() {
-            Some("two quorums of these sizes may share no acceptor")
+            Some("the quorum sizes are too small to guarantee that two quorums overlap")
         } else if !self.quorums.acceptors().all(named) || self.disks.len() != self.quorums.count() {
-            Some("an acceptor lacks its disk or address")
+            Some("an acceptor has no disk ID or no address")
         } else if self.disks.values().collect::<BTreeSet<_>>().len() != self.disks.len() {
-            Some("two acceptors have one disk")
+            Some("two acceptors have the same disk ID")
         } else if self.proposers().next().is_none() || self.learners().next().is_none() {
             Some("a cluster needs at least one proposer and one learner")
         } else {

@@ -142,14 +142,14 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         }
         MessageSummary::Opened => Explanation::new(
             format!("{from} tells {to} that its session is open."),
-            "In a session each call is numbered, so a repeated one counts once.",
+            "Each request in a session is numbered, so a retry is applied only once.",
         ),
         MessageSummary::Replies { .. } => Explanation::new(
             match values {
                 "" => format!("{from} answers {to}."),
                 values => format!("{from} answers {to}: {values} is done."),
             },
-            "The call is chosen and applied. No failure can undo it.",
+            "The request is chosen and applied. No failure can undo it.",
         ),
         MessageSummary::Read { .. } => Explanation::new(
             match values {
@@ -163,7 +163,7 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
                 "" => format!("{from} tells {to} what it read."),
                 values => format!("{from} tells {to}: {values}."),
             },
-            "Everything that was answered before the question is in it.",
+            "The result includes every write that was acknowledged before the read began.",
         ),
         MessageSummary::Look => Explanation::new(
             format!("{from} asks {to} for a range of keys."),
@@ -173,9 +173,10 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
             format!("{from} waits to hear from {to} of the next changes."),
             "Any learner can send them, in their order.",
         ),
-        MessageSummary::Seen => {
-            Explanation::new(format!("{from} sends {to} the result."), "It holds at one revision.")
-        }
+        MessageSummary::Seen => Explanation::new(
+            format!("{from} sends {to} the result."),
+            "The result is consistent at one revision.",
+        ),
         MessageSummary::SnapshotFetch => {
             Explanation::new(format!("{from} asks {to} for a snapshot."), WHY_SNAPSHOTS)
         }
@@ -195,7 +196,7 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
             "The acceptors choose their successors like a value. Until a quorum accepts, nothing changes.",
         ),
         MessageSummary::Rosters { number, ballot: None } => Explanation::new(
-            format!("{from} tells {to} that roster {number} is in force."),
+            format!("{from} tells {to} that roster {number} is in effect."),
             "A quorum has accepted them. That is final.",
         ),
         MessageSummary::Reached { .. } => Explanation::new(
@@ -237,20 +238,21 @@ fn explain_commands(from: NodeId, to: NodeId, values: &str) -> Explanation {
 fn explain_refusal(from: NodeId, to: NodeId, reason: ProposeRefusal) -> Explanation {
     match reason {
         ProposeRefusal::Busy { retry_ms } => Explanation::new(
-            format!("{from} is busy: {to} is to try again in {retry_ms} ms."),
+            format!("{from} is busy, and tells {to} to try again in {retry_ms} ms."),
             "It has more to do than it can finish soon.",
         ),
         ProposeRefusal::NotLeader { leader: Some(leader) } => Explanation::new(
-            format!("{from} sends {to} to {leader}."),
+            format!("{from} redirects {to} to {leader}."),
             format!("{leader} leads, as far as it knows."),
         ),
         ProposeRefusal::NotLeader { leader: None } => Explanation::new(
             format!("{from} can't help {to}."),
             "It doesn't lead, and knows of nobody who does.",
         ),
-        ProposeRefusal::Malformed => {
-            Explanation::new(format!("{from} can't read what {to} sent."), "The lengths in it don't add up.")
-        }
+        ProposeRefusal::Malformed => Explanation::new(
+            format!("{from} can't read what {to} sent."),
+            "The lengths in the message are inconsistent.",
+        ),
     }
 }
 

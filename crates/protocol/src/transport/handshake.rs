@@ -152,8 +152,8 @@ pub struct DialAttempt {
 pub enum HandshakeRefusal {
     /// The limits differ.
     #[error(
-        "{refused_by} was started with other [limits]; nothing was lost; start every process with the same cluster file \
-         ({refused_by}'s log tells both hashes); larger values need no other file, but `synod admin limit --value-bytes`"
+        "{refused_by} was started with different [limits]. Start every process with the same cluster \
+         file. To allow larger values, use `synod admin limit --value-bytes` instead of editing [limits]"
     )]
     Limits {
         /// The process that refused.
@@ -161,18 +161,15 @@ pub enum HandshakeRefusal {
     },
     /// The caller belongs to another cluster.
     #[error(
-        "{refused_by} belongs to another cluster than the caller; nothing was lost; check addresses and data directories \
-         ({refused_by}'s log tells both clusters)"
+        "{refused_by} belongs to another cluster than the process that connected to it. Check the \
+         addresses and data directories ({refused_by}'s log names both clusters)"
     )]
     OtherCluster {
         /// The process that refused.
         refused_by: NodeId,
     },
     /// The address belongs to another process.
-    #[error(
-        "another process answers at the address of {expected}; check the addresses in the cluster file (that \
-         process's log tells which one it is)"
-    )]
+    #[error("another process answers at the address of {expected}. Check the addresses in the cluster file")]
     WrongAddress {
         /// The node that the caller wanted to reach.
         expected: NodeId,
@@ -188,20 +185,21 @@ pub enum HandshakeRefusal {
         from: NodeId,
     },
     /// The process doesn't know its cluster yet.
-    #[error("{refused_by} hasn't reached a quorum of open acceptors yet")]
+    #[error("{refused_by} hasn't reached a quorum of acceptors of a formed cluster yet")]
     NotReady {
         /// The process that refused.
         refused_by: NodeId,
     },
     /// The process has reached its connection limit.
-    #[error("{refused_by} has reached its connection limit; raise `connections`, or use fewer")]
+    #[error("{refused_by} has reached its connection limit; raise `connections`, or open fewer connections")]
     Full {
         /// The process that refused.
         refused_by: NodeId,
     },
     /// The caller isn't a member, and another process is already connected with the caller's id.
     #[error(
-        "{refused_by} is already connected to another {from}, which isn't a member; give each observer its own number"
+        "{refused_by} is already connected to another {from}, which isn't a member; give each observer \
+         its own id"
     )]
     NameTaken {
         /// The process that refused.
@@ -212,8 +210,8 @@ pub enum HandshakeRefusal {
     /// Two processes use the same id. In the callback, the member with the caller's id denied that
     /// it had made this dial attempt.
     #[error(
-        "{refused_by} asked {from}, at its known address, and that process didn't make this connection: another one runs as \
-         {from}. Each id runs once: stop one of the two, or give it an id of its own"
+        "{refused_by} refused the connection because another process already runs as {from} at that \
+         member's address. Stop one of the two processes, or give it its own id"
     )]
     Namesake {
         /// The process that refused.
@@ -240,7 +238,7 @@ pub enum HandshakeRefusal {
         from: NodeId,
     },
     /// The process can't open its data directory yet.
-    #[error("{refused_by} waits: its disk {}", if *is_read_only { "is read-only" } else { "is full or can't be read; its log says more" })]
+    #[error("{refused_by} can't open its data directory: its disk {}", if *is_read_only { "is read-only" } else { "is full or can't be read (see its log)" })]
     WaitsForDisk {
         /// The process that refused.
         refused_by: NodeId,
@@ -252,12 +250,13 @@ pub enum HandshakeRefusal {
 fn unreachable_message(refused_by: NodeId, from: NodeId) -> String {
     if let NodeId::Client(_) = from {
         format!(
-            "{refused_by} can't ask the member whose key it was shown: use the cluster file of a member that runs"
+            "{refused_by} can't verify this client's member key, because the member that owns the key is \
+             unreachable. Use the cluster file of a running member"
         )
     } else {
         format!(
-            "{refused_by} can't reach {from} at its known address, to ask whether this connection is its own; {from} must listen \
-             there, and {refused_by} must be able to connect to it"
+            "{refused_by} can't reach {from} at its listed address to verify this connection. Check that \
+             {from} listens there, and that {refused_by} can connect to it"
         )
     }
 }
@@ -265,21 +264,26 @@ fn unreachable_message(refused_by: NodeId, from: NodeId) -> String {
 fn credential_message(refused_by: NodeId, from: NodeId) -> String {
     if let NodeId::Client(_) = from {
         format!(
-            "{refused_by} was shown no credential, or another one's certificate. If it runs with etcd's flags, use \
-             --cluster DIR/member/cluster.toml in the data directory of a current member, or call a client port"
+            "{refused_by} refused this client, which presented no credential or a certificate for another \
+             identity. In etcd mode, use --cluster DIR/member/cluster.toml from the data directory of a \
+             current member, or connect to a client port"
         )
     } else {
         format!(
-            "{refused_by} was shown another one's certificate: {from} must use its own, and with etcd's flags be a listed member"
+            "{refused_by} refused {from}, which presented a certificate for another identity. {from} must \
+             use its own certificate, and in etcd mode must be in the member list"
         )
     }
 }
 
 fn not_served_message(refused_by: NodeId, from: NodeId) -> String {
     if refused_by == from {
-        format!("{refused_by} is stopped, though its server runs; that server's log and /readyz say why")
+        format!(
+            "{refused_by} is stopped, although its server is running; see that server's log or /readyz for \
+             the cause"
+        )
     } else {
-        format!("{refused_by} doesn't serve {from}, which isn't a member")
+        format!("{refused_by} refused {from}, which isn't a member")
     }
 }
 

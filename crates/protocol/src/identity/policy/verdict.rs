@@ -67,28 +67,29 @@ pub enum Reason {
     /// other addresses are silent. The intended cluster may be at the silent addresses, and only be
     /// slow to answer.
     #[error(
-        "few of the addresses lead to {}, and no answer has come from {}; if that cluster is meant, use its own \
-         cluster file, or only its members as endpoints",
+        "only a minority of the addresses lead to cluster {}, and there is no answer from {}. To use that \
+         cluster, use its own cluster file, or list only its members as endpoints",
         .0,
         .1.join(", ")
     )]
     SilentAddresses(Box<Profile>, Vec<String>),
     /// The best cluster has neither the name in the cluster file nor most of the file's addresses.
     #[error(
-        "the cluster file is for {0}, but its addresses lead to {1}; none is used: name only current members of the \
-         cluster that you mean"
+        "the cluster file is for {0}, but its addresses lead to {1}. List only current members of the \
+         cluster that you want to use"
     )]
     OtherName(ClusterName, Found),
     /// Two clusters fit equally well.
     #[error(
-        "the addresses lead to several clusters: {0}; none is used: name only current members of the cluster that \
-         you mean"
+        "the addresses lead to several clusters: {0}. List only current members of the cluster that you \
+         want to use"
     )]
     Tie(Found),
     /// The client's cluster can't serve, and other clusters answer at its addresses.
     #[error(
-        "this client keeps to {0}, which doesn't serve, and refuses another cluster: {1}; bring its own cluster \
-         back, or restart it with the other one's cluster file or endpoints"
+        "this client's cluster, {0}, is unavailable, and the client won't switch to another cluster that \
+         answers at its addresses: {1}. Bring the original cluster back, or restart the client with the \
+         other cluster's file or endpoints"
     )]
     TakenAddresses(Box<Profile>, Found),
     /// A process that answered belongs to a different cluster.
@@ -96,13 +97,13 @@ pub enum Reason {
     ForeignCluster(Box<Profile>, Box<Profile>),
     /// A proposer or learner belongs to this cluster, but the acceptors' answers show that another
     /// cluster is in use. The process is left over from before a restore.
-    #[error("it belongs to cluster {0}, not to the acceptors'")]
+    #[error("it belongs to cluster {0}, but the acceptors belong to another cluster")]
     LeftOver(ClusterId),
     /// A server's data directories belong to different clusters.
     #[error("this server's data directories belong to different clusters, {0} and {1}: check its mounts")]
     MixedData(Box<Profile>, Box<Profile>),
     /// A server's cluster is, or would become, a twin of this cluster.
-    #[error("{0} takes this server for its member")]
+    #[error("cluster {0} lists this server as a member")]
     Twin(Box<Profile>),
 }
 
