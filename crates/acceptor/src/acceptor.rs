@@ -245,7 +245,7 @@ impl Acceptor {
 
         let refused = self.voting.on_form_step(step, &self.config, effects).err();
         if let Some(why) = &refused {
-            warn!(%why, "refuses a formation step");
+            warn!(%why, "refused a request to form or join a cluster");
         }
         let formation = self.head().formation.clone();
         effects.send(from, ToClient::Formed { request, formation, refused });
@@ -284,7 +284,7 @@ impl Acceptor {
             (ToAcceptor::Accept(accept), NodeId::Proposer(from)) => {
                 check_ballot_owner(from, accept.ballot)?;
                 if accept.entries.iter().any(|entry| entry.slot < Slot::FIRST) {
-                    return Err(ProtocolViolation::new(from, "slots count from 1"));
+                    return Err(ProtocolViolation::new(from, "slot numbers start at 1"));
                 }
                 self.on_accept(accept, effects);
             }
@@ -325,7 +325,7 @@ impl Acceptor {
                 | ToAcceptor::Form { .. }
                 | ToAcceptor::Status { .. },
                 from,
-            ) => return Err(ProtocolViolation::new(from, "another role sends this message")),
+            ) => return Err(ProtocolViolation::new(from, "its role may not send this type of message")),
         }
         Ok(())
     }
@@ -362,7 +362,7 @@ impl Role for Acceptor {
                 return self.on_open_message(from, message, effects);
             }
             (_, from) => {
-                debug!(%from, formation = ?self.head().formation, "not open: answers only formation and status");
+                debug!(%from, formation = ?self.head().formation, "ignored a message because this acceptor hasn't joined a cluster");
             }
         }
         Ok(())
@@ -475,7 +475,7 @@ impl Role for Acceptor {
         } else if self.free_space.is_disk_full() {
             Err("its disk is full")
         } else if self.detector.is_silent() {
-            Err("it hears no leader")
+            Err("it has no contact with a leader")
         } else if head.highest > head.held.plus(CAUGHT_UP_SLOTS) {
             Err("it is catching up")
         } else {

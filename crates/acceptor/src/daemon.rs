@@ -31,13 +31,13 @@ pub fn recover(setup: Setup, data_dir: &Path) -> Result<Service, Halt> {
     let (setup, (mut vote_log, durable)) = setup.recover(data_dir, |disk| {
         VoteLog::open(disk, options.clone(), config.id, config.limits.digest(), config.cache_bytes)
     })?;
-    tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "recovered");
+    tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "loaded the acceptor's state from its journal");
 
     // A disk without a cluster is normal at the first start, so this is not a warning. A warning
     // follows if a running cluster connects to this acceptor.
     if durable.cluster().is_none() {
         let remedy = Remedy::OpenDisk(config.id).worded(Deployment::of(&setup.cluster.name));
-        tracing::info!(formation = ?durable.head().formation, "its disk isn't part of any cluster, so it doesn't vote; {remedy}");
+        tracing::info!(formation = ?durable.head().formation, hint = %remedy, "this acceptor hasn't joined a cluster, so it doesn't vote yet");
     }
 
     let mut acceptor = Acceptor::new(config, durable);

@@ -132,12 +132,12 @@ pub(crate) fn check(
                  has lost what it had synced, so it has forgotten votes and takes part no more",
             own.id
         );
-        error!(%from, %known, %position, "S12: this disk went back; stops");
+        error!(%from, %known, %position, "S12: this acceptor's disk was rolled back and has lost votes; stopping");
         return Err(why);
     }
 
     if ballot != *promised {
-        debug!(%ballot, %promised, %from, "ignored positions of another ballot");
+        debug!(%ballot, %promised, %from, "ignored disk positions from another ballot");
         return Ok(None);
     }
 

@@ -28,28 +28,33 @@ pub(crate) fn step(head: &Head, config: &Config, step: FormStep) -> Outcome {
 fn prepare(head: &Head, formation: u128, disk: DiskId) -> Outcome {
     match &head.formation {
         Formation::Empty => {
-            info!(%disk, "prepared; votes once every acceptor is prepared and the cluster is opened");
+            info!(%disk, "prepared to form a cluster; waiting until all acceptors are prepared");
             Ok(Some(Record::Prepared { formation, disk }))
         }
         Formation::Prepared { formation: ours, .. } if *ours == formation => Ok(None),
-        Formation::Prepared { .. } => Err("it is prepared under another formation".into()),
-        Formation::Earlier(legacy) => Err(format!("it was open in cluster {}", legacy.cluster)),
-        Formation::Open { cluster, .. } => Err(format!("it is open in cluster {cluster}")),
+        Formation::Prepared { .. } => Err("it was prepared by another attempt to form a cluster".into()),
+        Formation::Earlier(legacy) => Err(format!("it already belongs to cluster {}", legacy.cluster)),
+        Formation::Open { cluster, .. } => Err(format!("it already belongs to cluster {cluster}")),
     }
 }
 
 fn open(head: &Head, config: &Config, formation: u128, first: Roster) -> Outcome {
     if let Some(fault) = first.validation_error() {
-        return Err(format!("these members can't work: {fault}"));
+        return Err(format!("the member list is invalid: {fault}"));
     }
     let (disk, cluster) = match &head.formation {
         Formation::Empty => {
-            return Err("its disk is empty: it isn't prepared, or has lost its disk since".into());
+            return Err(
+                "its disk is empty: it was never prepared for this cluster, or has lost its data since"
+                    .into(),
+            );
         }
         Formation::Prepared { formation: ours, disk } if *ours == formation => {
             (*disk, first.cluster(formation, &config.limits))
         }
-        Formation::Prepared { .. } => return Err("it is prepared under another formation".into()),
+        Formation::Prepared { .. } => {
+            return Err("it was prepared by another attempt to form a cluster".into());
+        }
         Formation::Earlier(legacy) => {
             if first.cluster_of(legacy.formation, &legacy.disks, &config.limits) != legacy.cluster {
                 let why = "the cluster was formed with other acceptor ids, quorum sizes, learner ids or [limits] than this cluster file has";
@@ -58,10 +63,10 @@ fn open(head: &Head, config: &Config, formation: u128, first: Roster) -> Outcome
             (legacy.disk, legacy.cluster)
         }
         Formation::Open { .. } if *head.rosters.now == first => return Ok(None),
-        Formation::Open { cluster, .. } => return Err(format!("it is open in cluster {cluster}")),
+        Formation::Open { cluster, .. } => return Err(format!("it already belongs to cluster {cluster}")),
     };
     if !first.is_member((config.id, disk)) {
-        return Err(format!("these members don't have its disk {disk}"));
+        return Err(format!("the member list doesn't include its disk {disk}"));
     }
     Ok(Some(joined(config, disk, cluster, Rosters::formed(first))))
 }
@@ -69,11 +74,11 @@ fn open(head: &Head, config: &Config, formation: u128, first: Roster) -> Outcome
 fn join(head: &Head, config: &Config, disk: DiskId, cluster: ClusterId, rosters: &Rosters) -> Outcome {
     match &head.formation {
         Formation::Empty if rosters.now.validation_error().is_some() => {
-            Err("these members can't work".into())
+            Err("the member list is invalid".into())
         }
         Formation::Empty => Ok(Some(joined(config, disk, cluster, rosters.in_force()))),
         Formation::Open { cluster: ours, .. } if *ours == cluster => Ok(None),
-        Formation::Open { cluster, .. } => Err(format!("it is open in cluster {cluster}")),
+        Formation::Open { cluster, .. } => Err(format!("it already belongs to cluster {cluster}")),
         Formation::Prepared { .. } | Formation::Earlier(_) => {
             Err("its disk isn't empty: start it with a new data directory".into())
         }
@@ -81,6 +86,6 @@ fn join(head: &Head, config: &Config, disk: DiskId, cluster: ClusterId, rosters:
 }
 
 fn joined(config: &Config, disk: DiskId, cluster: ClusterId, rosters: Rosters) -> Record {
-    info!(%cluster, %disk, members = rosters.now.number, "open");
+    info!(%cluster, %disk, members = rosters.now.number, "this acceptor joined the cluster");
     Record::Joined { disk, cluster, limits: config.limits.digest(), rosters }
 }

@@ -16,7 +16,8 @@ use commands::journal;
 #[command(
     name = "synod-acceptor",
     version,
-    about = "Synod's acceptor: votes on values, and syncs each vote to disk before it answers (`synod-acceptor journal --help`: inspects the votes)"
+    about = "Synod's acceptor, which votes on values and syncs each vote to disk before it answers. To inspect \
+        the votes, see `synod-acceptor journal --help`"
 )]
 struct Flags {
     #[command(flatten)]

@@ -31,6 +31,11 @@ use index::Index;
 use repair::Repair;
 use replay::{ForeignJournal, Replay, check_limits, encode_head};
 
+/// Formats a size for an error message, rounded down.
+fn size(bytes: u64) -> String {
+    if bytes < 1 << 20 { format!("{} KiB", bytes >> 10) } else { format!("{} MiB", bytes >> 20) }
+}
+
 /// Why an acceptor can't use a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum VoteLogError {
@@ -43,8 +48,10 @@ pub enum VoteLogError {
     /// The disk is too small: it must hold the old votes, and new ones until learners have written
     /// the checkpoints that make the old ones unneeded.
     #[error(
-        "its file system holds {total_bytes} bytes, and an acceptor needs {least_bytes} at least: votes must have space until learners have written the \
-         checkpoint that makes them unneeded; nothing was changed; use a larger disk, or another --data-dir"
+        "the file system is too small for an acceptor: it holds {}, but at least {} are needed. \
+         Use a larger disk, or another --data-dir",
+        size(*.total_bytes),
+        size(*.least_bytes)
     )]
     SmallDisk {
         /// Size of the file system, in bytes.
@@ -54,7 +61,8 @@ pub enum VoteLogError {
     },
     /// The index and the journal disagree.
     #[error(
-        "the journal doesn't hold the vote for slot {slot} where it was written (I12); if that recurs, replace this acceptor"
+        "the vote for slot {slot} is missing from the place in the journal where it was written (I12). If \
+         this happens again, replace this acceptor"
     )]
     NotThere {
         /// The slot.
@@ -289,7 +297,7 @@ impl<D: Disk> VoteLog<D> {
         match step {
             Ok(Preparation::Ready) => {
                 if self.full {
-                    info!("the disk has space for another segment");
+                    info!("space for a new journal segment is available again; accepting votes");
                 }
                 (self.full, self.batches_since_retry) = (false, 0);
                 Ok(false)
@@ -298,8 +306,8 @@ impl<D: Disk> VoteLog<D> {
             Err(error) if error.is_no_space() => {
                 if !self.full {
                     let is_full = matches!(error, synod_journal::Error::NoSpace { .. });
-                    let cause = if is_full { "the disk is full" } else { "the system gives no file" };
-                    error!(%error, "{cause}: refuses new votes until there is space for another segment");
+                    let cause = if is_full { "the disk is full" } else { "the file can't be opened" };
+                    error!(%error, cause, "can't create a journal segment; refusing new votes until that succeeds");
                 }
                 self.full = true;
                 Ok(false)
@@ -398,7 +406,7 @@ impl<D: Disk> Persist<Record> for VoteLog<D> {
         }
         let VoteLogError::Journal(error) = error else { return false };
         let Some(error) = error.failed_read() else { return false };
-        error!(%error, "cannot read a vote: doesn't answer, and reads it again when asked again; check the disk");
+        error!(%error, hint = "check the disk", "can't read a vote from the journal; the request stays unanswered until it is retried");
         true
     }
 }

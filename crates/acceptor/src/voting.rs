@@ -78,7 +78,7 @@ impl Voting {
 
         // A Prepare for the promised ballot itself is a retry, or asks for the next chunk.
         if ballot > promised {
-            info!(%ballot, %promised, "promises");
+            info!(%ballot, %promised, "promised a new ballot");
             self.record(Record::Promised { ballot }, effects);
         }
 
@@ -214,7 +214,7 @@ impl Voting {
     /// Tells the owner of `ballot` about the higher promise, so that it gives up its ballot.
     fn refuse<T>(&self, ballot: Ballot, effects: &mut Effects<Record, T>) {
         let promised = self.durable.head().promised;
-        debug!(%ballot, %promised, from = %ballot.proposer, "refuses a lower ballot");
+        debug!(%ballot, %promised, from = %ballot.proposer, "refused a ballot below the promised one");
         effects.send(ballot.proposer, ToProposer::Nack { ballot, promised });
     }
 
@@ -250,6 +250,6 @@ pub(crate) fn check_ballot_owner(from: ProposerId, ballot: Ballot) -> Result<(),
     if ballot.proposer == from && !ballot.is_none() {
         Ok(())
     } else {
-        Err(ProtocolViolation::new(from, format!("S5: ballot {ballot} isn't its own")))
+        Err(ProtocolViolation::new(from, format!("S5: ballot {ballot} doesn't belong to the sender")))
     }
 }

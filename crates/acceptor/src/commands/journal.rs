@@ -24,7 +24,7 @@ pub(crate) const SUBCOMMAND: &str = "journal";
     name = "synod-acceptor journal",
     bin_name = "synod-acceptor journal",
     version,
-    about = "Inspects an acceptor's journal while the acceptor is down; never changes anything"
+    about = "Inspect the journal of a stopped acceptor, without changing it"
 )]
 struct Flags {
     #[command(subcommand)]
@@ -33,18 +33,18 @@ struct Flags {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Shows the journal's segments, and the state in which the acceptor would start.
+    /// Show the journal's segments, and the state in which the acceptor would start.
     Inspect {
         /// The acceptor's --data-dir.
         directory: PathBuf,
-        /// Shows every record too.
+        /// Also show every record.
         #[arg(long)]
         records: bool,
         /// Print one JSON object per line.
         #[arg(long)]
         json: bool,
     },
-    /// Reads the whole journal, and says whether it is sound or where it is damaged.
+    /// Read the whole journal, and report whether it is intact or where it is corrupt.
     Verify {
         /// The acceptor's --data-dir.
         directory: PathBuf,

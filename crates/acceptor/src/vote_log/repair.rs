@@ -110,7 +110,7 @@ impl<D: Disk> VoteLog<D> {
             return;
         }
 
-        error!(%slot, segment = location.segment(), "the vote for a chosen slot is corrupt; other members supply its value. Don't restart this acceptor until `synod status` shows the repair");
+        error!(%slot, segment = location.segment(), hint = "don't restart this acceptor until `synod status` shows that the journal is repaired", "the vote for a chosen slot is corrupt; other members will supply its value");
         self.begin_repair(location.segment()).unreadable.insert(slot);
         self.unreported_segments.insert(location.segment());
     }
@@ -159,11 +159,11 @@ impl<D: Disk> VoteLog<D> {
         let need = if repair.segment == self.journal.segment() {
             "free disk space"
         } else {
-            "a leader, and a new checkpoint from every learner: start or remove any that are down"
+            "a leader and a new checkpoint from every learner (start or remove any learners that are down)"
         };
         Some(format!(
-            "its journal is corrupt ({}), so it can't restart; keep it running until log truncation has dropped that \
-             segment, which needs {need}",
+            "its journal is corrupt ({}), so it can't restart. Keep it running until log truncation has \
+             dropped that segment, which needs {need}",
             segment_name(repair.segment)
         ))
     }

@@ -20,7 +20,8 @@ use crate::record::Record;
 pub enum ForeignJournal {
     /// Another acceptor's directory.
     #[error(
-        "this is the journal of {found}, not of {wanted}: nothing was changed; start {found} on it, or give {wanted} its own --data-dir"
+        "this is the journal of {found}, not of {wanted}. Start {found} with this directory, or give \
+         {wanted} its own --data-dir"
     )]
     OtherAcceptor {
         /// The acceptor that wrote the journal.
@@ -30,18 +31,16 @@ pub enum ForeignJournal {
     },
     /// The limits have changed since formation.
     #[error(
-        "this journal was formed with other [limits] than the cluster file has: nothing was changed; start it with the [limits] it was \
-         formed with; `synod admin limit --value-bytes` allows larger values; for other changes, back the cluster up, form a new \
-         one, and restore the backup there"
+        "this journal was created with other [limits] than the cluster file has. Start the acceptor with \
+         the original [limits]. To allow larger values, use `synod admin limit --value-bytes`. To change \
+         other limits, restore a backup into a new cluster"
     )]
     OtherLimits,
     /// A record that can't be decoded, probably of another release.
-    #[error("a record can't be read: {0}; nothing was changed; was it written by another release?")]
+    #[error("a journal record can't be decoded by this release: {0}")]
     Record(#[from] WireError),
     /// The head of a segment lacks something that the records before it say.
-    #[error(
-        "the head of a segment is older than the records before it; nothing was changed; {0} has to be replaced"
-    )]
+    #[error("a journal segment's header is older than the records before it, so {0} has to be replaced")]
     HeadBehind(AcceptorId),
 }
 

@@ -86,7 +86,8 @@ impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
     fn on_shutdown(&mut self, _acceptor: &mut Acceptor) -> Result<(), VoteLogError> {
         if self.repair.is_some() {
             tracing::error!(
-                "it is stopping before its corrupt journal is repaired, so it will have to be replaced"
+                "this acceptor is stopping before its corrupt journal is repaired, so it will have to be \
+                 replaced"
             );
         }
         self.seal()

@@ -40,13 +40,13 @@ impl Voting {
 
         let mut rosters = self.durable.head().rosters.clone();
         if !rosters.merge(received) {
-            debug!(known = ?rosters.version(), received = ?received.version(), "ignores rosters that it knows");
+            debug!(known = ?rosters.version(), received = ?received.version(), "ignored a membership that is already known");
             return RosterOutcome::Known;
         }
 
         match &rosters.heir {
-            Some((ballot, next)) => info!(%ballot, number = next.number, "votes for these members"),
-            None => info!(number = rosters.now.number, "these members are in force"),
+            Some((ballot, next)) => info!(%ballot, number = next.number, "voted for a membership change"),
+            None => info!(number = rosters.now.number, "a new membership is in effect"),
         }
         self.record(Record::Rosters { rosters }, effects);
         RosterOutcome::Recorded
@@ -66,7 +66,7 @@ impl Voting {
         }
 
         if rosters.version() == received.version() && rosters.heir != received.heir {
-            error!(%ballot, number, "M2: refused to vote for a second next roster at one ballot");
+            error!(%ballot, number, "M2: refused to vote for a second membership change in one ballot");
             return false;
         }
         true
@@ -76,7 +76,7 @@ impl Voting {
     /// is safe because the leader truncates only slots that enough learners have synced (rule S11).
     pub(super) fn raise_floor<T>(&mut self, floor: Slot, effects: &mut Effects<Record, T>) {
         if floor > self.durable.head().floor {
-            debug!(%floor, "drops the votes below this slot");
+            debug!(%floor, "truncating the log below the floor");
             self.record(Record::Truncated { floor }, effects);
         }
     }

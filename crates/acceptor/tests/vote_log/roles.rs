@@ -341,5 +341,5 @@ fn a_small_disk_gets_short_segments_and_one_that_is_too_small_is_refused() {
         opened.map(|_| disk.content("segment-0000000000000001").len()).map_err(|error| error.to_string())
     };
     assert_eq!([128 << 10, 512 << 10, 16 << 20].map(open), [Ok(16 << 10), Ok(32 << 10), Ok(64 << 10)]);
-    assert!(open(127 << 10).unwrap_err().contains("an acceptor needs 131072 at least"));
+    assert!(open(127 << 10).unwrap_err().contains("it holds 127 KiB, but at least 128 KiB are needed"));
 }
