@@ -31,7 +31,7 @@ pub(crate) fn refuse(from: NodeId, tag: u64, reason: ProposeRefusal, effects: &m
         // This is a piece of a large proposal that the fair queue has split. Such pieces name this
         // proposer as their sender. The client gets no refusal, because other pieces may already
         // have slots.
-        NodeId::Proposer(_) => debug!(?reason, "drops a piece of a proposal from the fair queue"),
+        NodeId::Proposer(_) => debug!(?reason, "dropped part of a proposal from the fair queue"),
         NodeId::Acceptor(_) => unreachable!("proposals of {from} are misdirected"),
     }
 }

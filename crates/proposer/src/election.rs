@@ -59,7 +59,7 @@ impl Election {
         let ballot = self.ballots.next(config.id, config.life);
         assert!(ballot > self.highest_ballot, "S5: {ballot:?} is not above {:?}", self.highest_ballot);
         self.observe(ballot);
-        info!(%ballot, "prepares");
+        info!(%ballot, "starting an election (Phase 1)");
         ballot
     }
 

@@ -264,11 +264,16 @@ impl Handover {
 
         self.succession.on_gave_way(reason);
         match reason {
-            Reason::Handicap(_) => warn!(%to, ?handicap, "can't serve well: gives way to a fitter proposer"),
-            Reason::Slow => warn!(%to, delay_ms = own.delay_ms, "is slow: gives way to a quicker proposer"),
-            Reason::Priority => info!(%to, "gives way to a healthy proposer with a higher priority"),
+            Reason::Handicap(_) => {
+                warn!(%to, ?handicap, "this leader can't serve clients properly; handing over to a healthier proposer")
+            }
+            Reason::Slow => {
+                warn!(%to, delay_ms = own.delay_ms, "this leader is slow; handing over to a faster proposer")
+            }
+            Reason::Priority => info!(%to, "handing over to a healthy proposer with a higher priority"),
             Reason::Bottleneck(bytes_per_s) => {
-                warn!(%to, bytes_per_s, "its links are the bottleneck: steps down for a proposer with wider ones");
+                warn!(%to, bytes_per_s, "this leader's network links are the bottleneck; handing over to a proposer with more \
+                    bandwidth");
                 self.link_probe.on_bottleneck(bytes_per_s);
                 self.abstain_ticks = ABSTAIN_TICKS
                     + 6 * self.distance_ms(to, situation) / situation.times.succession_tick_ms();
@@ -430,7 +435,7 @@ impl Handover {
             Step::Redirecting { to, others } => (to, others, 0),
             Step::Idle | Step::Holding(..) => return,
         };
-        info!(%to, "the successor doesn't take over");
+        info!(%to, "the chosen proposer didn't take over the leadership");
         self.succession.forget(to);
         self.offer(others, delay_ms, situation, effects);
     }
@@ -482,7 +487,7 @@ impl Handover {
                 if is_successor && ballot == situation.ballot =>
             {
                 let (to, others, delay_ms) = (from, std::mem::take(others), *delay_ms);
-                info!(%ballot, %to, "hands over");
+                info!(%ballot, %to, "handing over the leadership");
                 situation.send(to, HandoverNote::TakeOver { ballot, delay_ms }, effects);
                 self.await_successor(to, situation, effects);
                 self.step = Step::Redirecting { to, others };
@@ -491,7 +496,7 @@ impl Handover {
             (HandoverNote::TakeOver { ballot, delay_ms }, _)
                 if is_from_leader(ballot) && can_lead && !situation.leads =>
             {
-                info!(%ballot, %from, "takes over");
+                info!(%ballot, %from, "taking over the leadership");
                 self.succession.inherit(delay_ms);
                 self.hold(situation, effects);
                 return Action::Campaign;

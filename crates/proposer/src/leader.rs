@@ -109,13 +109,13 @@ impl Leader {
 
     /// Logs that this proposer leads.
     pub fn log_elected(&self) {
-        info!(ballot = %self.ballot, chosen = %self.pipeline.chosen(), "leads");
+        info!(ballot = %self.ballot, chosen = %self.pipeline.chosen(), "became the leader");
     }
 
     /// Resumes leading in the same ballot, after this leader had stepped down for lack of a quorum.
     /// Stepping down cancelled the leader's timers, so the state that tracks them is reset.
     pub(crate) fn resume(&mut self, tuning: &Tuning, effects: &mut Out) {
-        info!(ballot = %self.ballot, "its quorum answers again: resumes");
+        info!(ballot = %self.ballot, "a quorum of acceptors answers again; resuming as the leader");
         self.progress.restart_periods();
         self.quorum_check = QuorumCheck::default();
         self.is_flush_timer_set = false;
@@ -240,7 +240,7 @@ impl Leader {
             if self.healing.has_transfer(acceptor) {
                 continue;
             }
-            debug!(ballot = %self.ballot, %acceptor, slots = entries.len(), "retransmits");
+            debug!(ballot = %self.ballot, %acceptor, slots = entries.len(), "resending Accept messages");
             self.send_accept(acceptor, entries, effects);
         }
         self.broadcast_rosters(effects);
@@ -391,8 +391,9 @@ impl Leader {
         if let Some((acceptor, held)) = self.progress.take_acceptor_ahead(self.pipeline.last_opened()) {
             error!(
                 %acceptor, %held, chosen = %self.pipeline.chosen(),
-                "S12: an acceptor holds more slots than this leader found: the others were rolled back, and acknowledged writes are \
-                 missing; stop all processes, and see `synod admin recover`"
+                hint = "stop all processes, and see `synod admin recover --help`",
+                "S12: acknowledged writes are missing, because an acceptor holds more slots than this \
+                 leader found on the others, whose disks were rolled back"
             );
         }
 
@@ -478,7 +479,7 @@ impl Leader {
         for action in self.healing.tick(&active, input) {
             match action {
                 HealingAction::Send(acceptor, run) => {
-                    debug!(ballot = %self.ballot, %acceptor, slots = run.len(), "heals");
+                    debug!(ballot = %self.ballot, %acceptor, slots = run.len(), "sending missed slots to an acceptor");
                     let entries = run.into_iter().map(|(slot, value)| Entry { slot, value }).collect();
                     self.send_accept(acceptor, entries, effects);
                 }
@@ -514,7 +515,7 @@ impl Leader {
         let floor = self.highest_floor();
         let excluded = self.corrupt_holders().cloned().unwrap_or_default();
         if excluded.is_empty() {
-            warn!(ballot = %self.ballot, %floor, "acceptors have dropped slots that this leader needs: runs Phase 1 again");
+            warn!(ballot = %self.ballot, %floor, "acceptors have truncated slots that this leader needs; running Phase 1 again");
         } else {
             let corrupt = Vec::from_iter(excluded.iter().map(AcceptorId::to_string)).join(",");
             warn!(ballot = %self.ballot, %corrupt, "the holders of a chosen value can't read it; running Phase 1 again to recover it from the other acceptors' votes");

@@ -243,7 +243,7 @@ impl Proposer {
             }
             Phase1Step::Waiting => {}
             Phase1Step::Overtaken => {
-                info!(%ballot, "a roster came in force at a higher ballot: gives up this one");
+                info!(%ballot, "abandoning this ballot, because the membership changed at a higher ballot");
                 self.step_down(effects);
             }
             Phase1Step::Done(result) => self.become_leader(ballot, *result, effects),
@@ -260,7 +260,7 @@ impl Proposer {
         if current != Some(ballot) || promised <= ballot {
             return ignore_stale(from, "a refusal of another ballot");
         }
-        info!(%ballot, %promised, %from, "gives way to a higher ballot");
+        info!(%ballot, %promised, %from, "abandoning this ballot, because an acceptor has promised a higher one");
         self.step_down(effects);
     }
 
@@ -398,7 +398,7 @@ impl Proposer {
             Phase::Leading(leader) if leader.ballot == accepted.ballot => {
                 leader.on_accepted(from, accepted, &self.config.tuning);
                 if accepted.known.0 > leader.rosters().now.number {
-                    info!(ballot = %leader.ballot, members = accepted.known.0, "other members are in force: steps down");
+                    info!(ballot = %leader.ballot, members = accepted.known.0, "stepping down as the leader, because a newer membership is in effect");
                     return self.step_down(effects);
                 }
                 leader.advance_reconfig(&self.reports, &self.subscribers, &self.config.tuning, effects);
@@ -426,7 +426,7 @@ impl Proposer {
             leader.stream_late(&self.subscribers, effects);
         }
         if self.subscribers.subscribe(from, wants) {
-            debug!(learner = %from, %next, %synced, ?wants, "subscribed");
+            debug!(learner = %from, %next, %synced, ?wants, "a learner subscribed to chosen slots");
         }
         let rosters = self.phase.rosters(&self.rosters);
         self.version.on_subscribe(from, (rules, used), rosters, self.subscribers.all());
@@ -483,7 +483,7 @@ impl Proposer {
         self.intake.write_stall.on_check(leader, &self.subscribers, self.config.tuning.times, effects);
         // Without a learner it leads on, until a fitter proposer can take over.
         if let Err(reason) = leader.check_quorum(true, &self.config.tuning, effects) {
-            info!(ballot = %leader.ballot, chosen = %leader.pipeline.chosen(), ?reason, "steps down");
+            info!(ballot = %leader.ballot, chosen = %leader.pipeline.chosen(), ?reason, "stepping down as the leader");
             if let Phase::Leading(leader) = self.leave_phase(effects) {
                 self.suspension = Suspension::of(leader);
             }
@@ -492,7 +492,7 @@ impl Proposer {
 }
 
 fn ignore_stale(from: AcceptorId, what: &str) {
-    debug!(%from, what, "ignored");
+    debug!(%from, what, "ignored a stale message");
 }
 
 impl Role for Proposer {
@@ -564,7 +564,7 @@ impl Role for Proposer {
                 | ToProposer::Change { .. }
                 | ToProposer::Status { .. },
                 from,
-            ) => return Err(ProtocolViolation::new(from, "another role sends this message")),
+            ) => return Err(ProtocolViolation::new(from, "its role may not send this type of message")),
         }
         Ok(())
     }
@@ -661,7 +661,7 @@ impl Role for Proposer {
             },
             Timer::PrepareTimeout => {
                 if let Phase::Preparing(phase1) = &self.phase {
-                    info!(ballot = %phase1.ballot, "no quorum has promised: gives up this ballot");
+                    info!(ballot = %phase1.ballot, "abandoning this ballot, because no quorum of acceptors promised it in time");
                     self.step_down(effects);
                 }
             }

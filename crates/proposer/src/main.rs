@@ -11,7 +11,7 @@ use synod_protocol::role::NothingToPersist;
 #[command(
     name = "synod-proposer",
     version,
-    about = "Synod's proposer: orders commands; keeps nothing on disk"
+    about = "Synod's proposer, which orders writes when it is the leader. It keeps nothing on disk"
 )]
 struct Flags {
     #[command(flatten)]

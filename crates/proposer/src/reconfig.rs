@@ -278,7 +278,7 @@ impl Reconfiguration {
             return (ReconfigReply::Done { untold: self.unaware_acceptors(input.progress).collect() }, None);
         }
         if let Some(fault) = request.heir.validation_error() {
-            return (ReconfigReply::Refused { why: format!("these members can't work: {fault}") }, None);
+            return (ReconfigReply::Refused { why: format!("the member list is invalid: {fault}") }, None);
         }
 
         let transition = match self.step.target_mut() {
@@ -309,7 +309,7 @@ impl Reconfiguration {
     }
 
     fn start(&mut self, next: Roster, exempt: BTreeSet<AcceptorId>) -> Transition {
-        info!(ballot = %self.ballot, number = next.number, "brings new members up to date");
+        info!(ballot = %self.ballot, number = next.number, "membership change started; bringing the new members up to date");
         self.enter(Step::CatchUp { target: Target { roster: Arc::new(next), exempt, unrequested_ms: 0 } });
         Transition::Started
     }
@@ -348,7 +348,7 @@ impl Reconfiguration {
                 }
 
                 let barrier = input.last_opened;
-                info!(%ballot, number = target.roster.number, %barrier, "counts votes in old and new members");
+                info!(%ballot, number = target.roster.number, %barrier, "membership change: writes now need a quorum of both the old and the new members");
                 self.enter(Step::Joint {
                     target: target.clone(),
                     barrier,
@@ -374,7 +374,7 @@ impl Reconfiguration {
                     Some(_) | None => {}
                 }
 
-                info!(%ballot, number = next.number, "asks acceptors to vote for new members");
+                info!(%ballot, number = next.number, "membership change: asking the acceptors to vote for the new membership");
                 self.enter(Step::Vote { target: target.clone(), barrier });
                 self.roll_calls = 0;
                 Some(Transition::VoteOpened)
@@ -386,7 +386,7 @@ impl Reconfiguration {
                     return None;
                 }
 
-                info!(%ballot, number = target.roster.number, "new members are in force");
+                info!(%ballot, number = target.roster.number, "membership change completed; the new membership is in effect");
                 let previous = std::mem::replace(&mut self.rosters.now, Arc::clone(&target.roster));
                 self.rosters.since = ballot;
                 self.enter(Step::Announce { previous, waited_ms: 0 });
@@ -526,11 +526,12 @@ impl Reconfiguration {
             Step::CatchUp { target } | Step::Joint { target, .. }
                 if target.unrequested_ms > times.unrequested_ms() =>
             {
-                warn!(%ballot, number = target.roster.number, "the next roster is no longer requested: aborts the reconfiguration");
+                warn!(%ballot, number = target.roster.number, "aborting the membership change, because it is no longer requested");
                 (Step::Idle, Transition::Reverted)
             }
             Step::Joint { target, waited_ms, .. } if *waited_ms > JOINT_TIMEOUTS * patience_ms => {
-                warn!(%ballot, number = target.roster.number, "the next roster doesn't keep up: counts votes without it until it has caught up");
+                warn!(%ballot, number = target.roster.number, "membership change: the new members are lagging, so writes don't wait for them until they \
+                    have caught up");
                 (Step::CatchUp { target: target.clone() }, Transition::Reverted)
             }
             Step::Announce { waited_ms, .. } if *waited_ms > ANNOUNCE_TIMEOUTS * patience_ms => {

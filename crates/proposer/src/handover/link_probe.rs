@@ -176,7 +176,7 @@ impl LinkProbe {
             .take_if(|narrow| is_complete || bytes_per_s > RECOVERY_FACTOR * *narrow)
             .is_some()
         {
-            info!(bytes_per_s, "its links are wide enough to lead again");
+            info!(bytes_per_s, "this proposer has enough bandwidth to lead again");
         }
         Some(bytes_per_s)
     }
