@@ -29,7 +29,7 @@ impl ErrorCounters {
     /// limit.
     pub fn record_refusal(&mut self, now: Duration, why: &str) {
         if let Some(total) = self.refused.record_reason(now, why) {
-            warn!(%why, total, "refused a caller");
+            warn!(%why, total, "refused an incoming connection");
         }
     }
 }

@@ -342,7 +342,7 @@ impl<R: Role> Process<R> {
     fn release_control(&mut self, now: Duration, control: ControlEffects) {
         self.network.send_controls(control.messages);
         for peer in control.hang_ups {
-            self.network.disconnect(now, peer, "closed here");
+            self.network.disconnect(now, peer, "closed by this process");
         }
         for command in control.timers {
             let is_routine =

@@ -317,7 +317,7 @@ impl Network {
 
     /// Opens a connection. It replaces an older one of the same node, which has restarted.
     pub(crate) fn open(&mut self, now: Duration, node: NodeId, connection: ConnectionId) {
-        self.disconnect(now, node, "connected again");
+        self.disconnect(now, node, "replaced by a new connection");
         self.peers.insert(now, node, connection);
         if let (NodeId::Proposer(_) | NodeId::Learner(_), NodeId::Client(_)) = (self.node, node) {
             self.adoption.on_client(node);
@@ -389,9 +389,9 @@ impl Network {
         error: &ProtocolViolation,
     ) {
         if let Some(total) = self.complaints.garbage.record(now) {
-            warn!(peer = %error.from, %error, total, "closed a connection that sent a message that it may not send");
+            warn!(peer = %error.from, %error, total, "closed a connection after a protocol violation");
         }
-        self.on_ended(now, connection, "closed here".into());
+        self.on_ended(now, connection, "closed by this process".into());
     }
 
     pub(crate) fn on_pong(&mut self, now: Duration, connection: ConnectionId) {
@@ -428,9 +428,9 @@ impl Network {
         let ping = |peer| self.commands.push_back(HostCommand::Ask(peer));
         let transfer_ended = |peer| self.notifications.push_back(Notification::Transfer(peer, false));
         for peer in self.peers.poll(now, ping, transfer_ended) {
-            warn!(%peer, "silent for too long: closes its connection");
+            warn!(%peer, "closing the connection to a peer that has been silent for too long");
             self.complaints.silent += 1;
-            self.disconnect(now, peer, "closed here");
+            self.disconnect(now, peer, "closed by this process");
         }
     }
 
@@ -448,7 +448,7 @@ impl Network {
 
         let times = Timeouts::on_disks(self.file.tuning.election_timeout_ms, trips, syncs);
         if times != self.times {
-            debug!(?trips, ?syncs, "round trips have changed");
+            debug!(?trips, ?syncs, "adjusted timeouts to new round-trip times");
             self.times = times;
             self.notifications.push_back(Notification::Timeouts(times));
         }
@@ -729,7 +729,7 @@ impl Network {
             return;
         }
 
-        info!(%version, "the cluster version is at least this");
+        info!(%version, "learned the minimum cluster version");
         self.notifications.push_back(Notification::ClusterVersion(version));
         let peers: Vec<NodeId> = self.peers.nodes().collect();
         peers.into_iter().for_each(|peer| self.send_cluster_version(peer));
@@ -741,7 +741,7 @@ impl Network {
         let is_trusted = self.is_listed(from) || matches!(from, NodeId::Client(_));
         match self.version.react_to(version, is_trusted) {
             Reaction::Unsupported(version) => {
-                warn!(%from, %version, "ignores a cluster version that this release doesn't support");
+                warn!(%from, %version, "ignored a cluster version that this release doesn't support");
             }
             Reaction::Correct => self.send_cluster_version(from),
             Reaction::Raise(version) => self.raise_cluster_version(version),

@@ -50,7 +50,7 @@ impl Network {
                 return self.on_hello(now, Caller { connection, address, hello, stop: Some(why) });
             }
             Greeting::Stop(hello, why) => {
-                debug!(from = %hello.from, %why, "ignores an order to stop: it is for another disk, outdated, or not from a member");
+                debug!(from = %hello.from, %why, "ignored an order to stop that is outdated, for another disk, or not from a member");
                 return self.close(connection);
             }
             Greeting::AskBack(request) => Greeting::Made(self.confirm_dials(now, &request)),
@@ -92,7 +92,7 @@ impl Network {
             && self.calls_without_disk.record(now).is_some()
         {
             let remedy = Remedy::FindOrReplaceDisk(id).worded(self.deployment());
-            warn!(%caller, "a running cluster calls this acceptor, but its disk is empty and doesn't vote: {remedy}");
+            warn!(%caller, hint = %remedy, "a running cluster connected to this acceptor, but its disk is empty, so it doesn't vote");
         }
     }
 
@@ -146,7 +146,10 @@ impl Network {
     }
 
     fn evict(&mut self, now: Duration, connection: ConnectionId) {
-        self.complaints.record_refusal(now, "too many callers wait for a callback: closed the oldest");
+        self.complaints.record_refusal(
+            now,
+            "too many connections are waiting for identity verification, so the oldest was closed",
+        );
         self.close(connection);
     }
 
@@ -172,7 +175,7 @@ impl Network {
         let confirmed = if let Ok(Greeting::Made(confirmed)) = reply {
             Some(confirmed)
         } else {
-            debug!(node = %from, error = failure_reason(reply), "callback failed");
+            debug!(node = %from, error = failure_reason(reply), "couldn't connect back to a peer to verify its identity");
             None
         };
 
@@ -218,7 +221,9 @@ impl Network {
                 let here = self.cluster().address(node).unwrap_or_default();
                 warn!(
                     called = %request.from, from = %other.address, %here, total,
-                    "another process says that it is {node}, and is refused; run each id only once: stop that process, or give it its own id"
+                    %node,
+                    hint = "stop that process, or give it its own id",
+                    "refused another process that claims this process's id"
                 );
             }
         }
@@ -236,7 +241,7 @@ impl Network {
 
         let ours = Hello { namesake: self.handshakes.duplicate(now), ..self.hello(hello.from) };
         self.commands.push_back(HostCommand::Welcome { connection, greeting: Greeting::Hello(ours).into() });
-        debug!(peer = %hello.from, "caller connected");
+        debug!(peer = %hello.from, "accepted an incoming connection");
         self.open(now, hello.from, connection);
         if let NodeId::Client(client) = hello.from {
             self.notifications.push_back(Notification::Caller(client, CallerId::of_address(address.ip())));
@@ -250,12 +255,12 @@ impl Network {
             // Log this only at debug level. If the refusals continue, the caller logs a warning
             // itself.
             self.complaints.refused.record_quietly();
-            debug!(caller = %hello.from, %address, %why, "doesn't serve a caller yet");
+            debug!(caller = %hello.from, %address, %why, "not ready to accept a connection yet");
         } else if let Some(total) = self.complaints.refused.record(now) {
             let ours = self.hello(hello.from);
             warn!(
                 caller = %hello.from, %address, wants = %hello.to, here = %ours.from, theirs = %describe(hello), ours = %describe(&ours), %why, total,
-                "refused a caller"
+                "refused an incoming connection"
             );
         }
 

@@ -40,7 +40,7 @@ use synod_protocol::transport::handshake::{Members, NodeIdentity};
 use synod_protocol::{AcceptorId, ClusterId, DiskId, DiskPositions, NodeId, Rosters, Starts, Voter};
 
 /// Why an early client is disconnected.
-pub(super) const EARLY_SESSION: &str = "it names a session, and wasn't told of which cluster this process is";
+pub(super) const EARLY_SESSION: &str = "the client resumed a session before it had learned this cluster's ID";
 
 /// The maximum number of rolled-back copies of one disk that are tracked individually.
 const MAX_COPIES: usize = 64;

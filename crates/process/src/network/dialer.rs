@@ -227,7 +227,7 @@ impl Network {
             if now < started_at + timeout {
                 self.wake_by(started_at + timeout);
             } else {
-                self.on_reply(now, connection, Err(format!("no hello within {timeout:?}")));
+                self.on_reply(now, connection, Err(format!("no handshake reply within {timeout:.1?}")));
             }
         }
     }
@@ -260,7 +260,7 @@ impl Network {
                 self.handshakes.finish(connection);
                 self.close(connection);
             }
-            self.disconnect(now, peer, "it is no member any more");
+            self.disconnect(now, peer, "the peer is no longer a member");
         }
         self.wake_by(now);
     }
@@ -420,23 +420,29 @@ impl Network {
         let why = match (verdict, identity.cluster) {
             (Verdict::RolledBack { disk, from, to: reported }, Some(cluster)) => {
                 let stop = StopOrder { cluster, disk, known: from, told: reported };
-                let why = format!("{to} is told to stop: {}", stop.halt().worded(self.deployment()));
+                let why = format!("{to} was told to stop: {}", stop.halt().worded(self.deployment()));
                 self.fail(now, to, connection, DialError::Severe(why));
                 self.dial_of(to).state = State::Handshaking;
                 let greeting = Greeting::Stop(self.outbound_hello(to), stop);
                 return self.greet(now, to, address, greeting, Purpose::Stop);
             }
             (Verdict::RolledBack { .. }, None) => {
-                format!("{to}'s disk was restored from before its cluster was formed: it isn't used")
+                format!(
+                    "{to}'s disk was restored from a copy made before its cluster was formed, so its votes \
+                     don't count"
+                )
             }
             (Verdict::NotFormed, _) | (_, None) => {
                 let remedy = if let NodeId::Acceptor(id) = to { Some(Remedy::OpenDisk(id)) } else { None };
-                let why =
-                    with_remedy(&format!("{to} is not formed: it doesn't vote"), remedy, self.deployment());
+                let why = with_remedy(
+                    &format!("{to} hasn't joined a cluster, so it doesn't vote"),
+                    remedy,
+                    self.deployment(),
+                );
                 return self.fail(now, to, connection, DialError::Ordinary(why));
             }
             (Verdict::Member | Verdict::Waiting, _) if self.is_replaced_acceptor(to, &address, identity) => {
-                format!("{to} was replaced, and has another address than in the cluster file")
+                format!("{to} was replaced, and its address differs from the one in the cluster file")
             }
             (Verdict::Member | Verdict::Foreign(_), Some(theirs)) => {
                 return self.open_link(now, to, connection, theirs);
@@ -464,14 +470,14 @@ impl Network {
     /// Notifies the role that `cluster` is adopted, and then opens the links that were waiting for
     /// the adoption.
     pub(super) fn on_adopted(&mut self, now: Duration, cluster: ClusterId, rosters: Rosters) {
-        info!(%cluster, "a quorum of acceptors belongs to this cluster; takes part");
+        info!(%cluster, "reached a quorum of acceptors and joined their cluster");
         if self.neighbours.is_renamed(cluster) {
-            warn!(name = %self.neighbours.name(), "that cluster has another name than this cluster file: correct the file");
+            warn!(name = %self.neighbours.name(), hint = "correct `name` in the cluster file", "the cluster's name differs from the name in the cluster file");
         }
 
         if self.neighbours.stored().is_some_and(|stored| stored != cluster) {
             for client in Vec::from_iter(self.peers.nodes()) {
-                self.disconnect(now, client, "it was told of another cluster");
+                self.disconnect(now, client, "the client was given another cluster's ID");
             }
         }
         for client in self.adoption.early_sessions() {
@@ -492,8 +498,8 @@ impl Network {
         let ours = self.adoption.adopted().expect("S12: links wait until the cluster is adopted");
         if ours != theirs {
             let why = format!(
-                "{to} belongs to cluster {theirs}, but a quorum of acceptors to {ours}; nothing was lost; check {to}'s address \
-                 and data directory"
+                "{to} belongs to cluster {theirs}, but a quorum of acceptors belongs to {ours}; check \
+                 {to}'s address and data directory"
             );
             return self.fail(now, to, connection, DialError::Severe(why));
         }
@@ -522,7 +528,7 @@ impl Network {
     pub(super) fn on_link_lost(&mut self, now: Duration, peer: NodeId, why: &str) {
         let Some(dial) = self.dials.get_mut(&peer) else { return };
         let State::Open { since } = dial.state else { return };
-        info!(%peer, %why, "connection lost; dials again");
+        info!(%peer, %why, "connection lost; reconnecting");
         if now < since + Duration::from_millis(self.file.tuning.reconnect_max_ms) {
             return self.back_off(now, peer);
         }
@@ -553,10 +559,10 @@ impl Network {
 
         let (level, why) = logged_error.insert(line);
         match *level {
-            Level::ERROR => error!(peer = %to, %address, %why, "not connected; tries again"),
-            Level::WARN => warn!(peer = %to, %address, %why, "not connected; tries again"),
-            Level::INFO => info!(peer = %to, %address, %why, "not connected; tries again"),
-            _ => debug!(peer = %to, %address, %why, "not connected; tries again"),
+            Level::ERROR => error!(peer = %to, %address, %why, "can't connect to a peer; retrying"),
+            Level::WARN => warn!(peer = %to, %address, %why, "can't connect to a peer; retrying"),
+            Level::INFO => info!(peer = %to, %address, %why, "can't connect to a peer; retrying"),
+            _ => debug!(peer = %to, %address, %why, "can't connect to a peer; retrying"),
         }
     }
 
@@ -628,21 +634,24 @@ impl Network {
 
         if !self.is_yielding {
             error!(
-                "the cluster lists {node} at {address}, and another process runs as {node} there, so this one \
-                 stays disconnected; if this host was replaced, stop this process"
+                %node,
+                %address,
+                hint = "if this host was replaced, stop this process",
+                "staying disconnected, because another process runs with this id at the member's listed \
+                 address"
             );
         }
         self.is_yielding = true;
 
         let members = self.peers.nodes().filter(|peer| !matches!(peer, NodeId::Client(_)));
         for peer in Vec::from_iter(members) {
-            self.disconnect(now, peer, "another process has this one's id");
+            self.disconnect(now, peer, "another process has the same id as this process");
         }
     }
 
     fn stop_yielding(&mut self, now: Duration) {
         if self.is_yielding {
-            info!("no other process runs at this one's listed address; connects again");
+            info!("no other process runs at this member's listed address any more; reconnecting");
             self.is_yielding = false;
             self.wake_by(now);
         }

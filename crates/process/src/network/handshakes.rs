@@ -165,6 +165,6 @@ pub(super) fn failure_reason(reply: Reply) -> String {
     match reply {
         Err(why) => why,
         Ok(Greeting::Refused(refused)) => refused.to_string(),
-        Ok(_) => "the other side sent an unexpected greeting".into(),
+        Ok(_) => "the other side sent an unexpected handshake message".into(),
     }
 }

@@ -65,10 +65,7 @@ impl Neighbours {
     pub(super) fn foreign_cluster_at(&self, own: ClusterId, node: NodeId, address: &str) -> Option<String> {
         let other = self.sightings.at(node, address).filter(|other| other.id != own)?;
         let own = Profile { name: Some(self.name.clone()), ..Profile::new(own) };
-        Some(format!(
-            "{}; nothing was lost; check {node}'s address and data directory",
-            other.instead_of(&own)
-        ))
+        Some(format!("{}; check {node}'s address and data directory", other.instead_of(&own)))
     }
 
     /// The cluster that answers for `node` at `address`, provided that the cluster's name is known.
