@@ -245,9 +245,9 @@ impl Affiliation {
         let member = state.surveyed?;
         state.known.own().is_none().then(|| {
             format!(
-                "{member} has answered, but it has no quorum or doesn't match the cluster file, so the client was \
-                 still asking the other addresses which cluster is the right one; allow more time, and check with \
-                 `synod status` whether a quorum is up"
+                "{member} has answered, but it has no quorum or doesn't match the cluster file, so the \
+                 client was still checking the other addresses to identify the cluster. Allow more time, \
+                 and check that a quorum of acceptors is running"
             )
         })
     }
@@ -288,9 +288,9 @@ impl Affiliation {
     pub fn objection_to(&self, other: &Profile) -> Option<String> {
         match self.own() {
             Some(own) => (own.id != other.id).then(|| other.instead_of(&own)),
-            None => self
-                .doubt()
-                .or_else(|| Some(format!("it belongs to {other}, and the caller to no cluster yet"))),
+            None => self.doubt().or_else(|| {
+                Some(format!("it belongs to {other}, and this client hasn't identified its own cluster yet"))
+            }),
         }
     }
 
@@ -303,11 +303,15 @@ impl Affiliation {
         }
 
         if known.doubtful_seeds().is_empty() {
-            warn!("{address} counts as down, since {}", other.instead_of(own));
+            warn!(%address, why = %other.instead_of(own), "ignoring an address at which another cluster answers");
         } else {
             warn!(
-                "this client stays with cluster {own}, although cluster {other} answers at {address}; to use that \
-                 one, restart the client with only its addresses; otherwise stop it, because new clients may choose it"
+                %own,
+                %other,
+                %address,
+                hint = "to use the other cluster, restart the client with only its addresses; otherwise stop that cluster, because new clients may choose it",
+                "another cluster answers at one of this client's addresses; staying with the current \
+                 cluster"
             );
         }
     }
@@ -357,14 +361,19 @@ impl Affiliation {
 
         let new = known.own().expect("it has just moved");
         match (old, ground) {
-            (Some(old), _) => warn!("moves to cluster {new}, which has taken the place of {old}"),
+            (Some(old), _) => {
+                warn!(%old, %new, "switching to the cluster that has replaced this client's cluster")
+            }
             (None, Ground::FewAddresses) => warn!(
-                "uses {new}, which has few of this client's addresses: if it is the right one, name its \
-                 current members in the cluster file or the endpoints"
+                cluster = %new,
+                hint = "if this is the right cluster, list its current members in the cluster file or the endpoints",
+                "using a cluster that answers at only a minority of this client's addresses"
             ),
             (None, _) if !new.may_be_called(Some(&self.name)) => warn!(
-                "the cluster file is for {}, but its addresses are those of {new}, which is used: correct the file",
-                self.name
+                name = %self.name,
+                cluster = %new,
+                hint = "correct the cluster file",
+                "using the cluster at the cluster file's addresses, although the file names another cluster"
             ),
             (None, _) => {}
         }

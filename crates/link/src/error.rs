@@ -23,23 +23,25 @@ pub enum LinkError {
     #[error("{0}")]
     Refused(HandshakeRefusal),
     /// The other side didn't send its hello (its first frame, which identifies it) in time.
-    #[error("no hello within {0:?}")]
+    #[error("no handshake reply within {0:.1?}")]
     NoHello(Duration),
     /// The other side closed the connection before it sent its hello.
     #[error(
-        "the connection was closed before the hello; perhaps another release runs there, or only one side has `tls` in its cluster file"
+        "the connection was closed before the handshake; check that both sides run compatible releases \
+         and have the same `tls` setting"
     )]
     ClosedEarly,
     /// The other side closed the connection.
     #[error("closed by the other side")]
     Closed,
     /// The other side's first frame is of a kind that is invalid at this point of the handshake.
-    #[error("the other side sent an unexpected greeting")]
+    #[error("the other side sent an unexpected handshake message")]
     OutOfTurn,
     /// The other side is on another host, and the connection isn't encrypted.
     #[error(
-        "{0} is on another host, and connections aren't encrypted: nothing was sent; `synod admin certificates` makes what encryption needs; if \
-         you trust the network, --insecure (SYNOD_INSECURE=true) allows it"
+        "refused to connect to {0} without encryption, because it is on another host. Create certificates \
+         with `synod admin certificates`, or pass --insecure (SYNOD_INSECURE=true) if you trust the \
+         network"
     )]
     OtherHost(SocketAddr),
     /// This process has no usable certificate.
@@ -47,7 +49,8 @@ pub enum LinkError {
     Keys(#[from] CredentialsError),
     /// The connecting peer's certificate doesn't match the node that it claims to be.
     #[error(
-        "a caller says that it is {0}, and its certificate is another one's, or doesn't name that member's host"
+        "a peer claims to be {0}, but its certificate is for another identity, or doesn't name that \
+         member's host"
     )]
     OtherName(NodeId),
 }
@@ -56,7 +59,7 @@ pub enum LinkError {
 /// the roster lists for that member. The peer has a certificate that an operator made for etcd.
 /// That certificate names the IP address from which the peer connects, but not the listed host.
 #[derive(Debug, thiserror::Error)]
-#[error("a caller says that it is {}, and its certificate doesn't name the host of such a member", .0.from)]
+#[error("a peer claims to be {}, but its certificate doesn't name that member's host", .0.from)]
 pub(crate) struct UnlistedHost(pub(crate) Hello, pub(crate) Option<Introduction>);
 
 impl LinkError {

@@ -367,7 +367,8 @@ impl PendingLink {
         if body.is_err() && matches!(self.reader.buffered(), [0x15 | 0x16, 3, ..]) {
             // Any greeting shows the other side that this one doesn't encrypt.
             let _ = self.greet(&Greeting::Made(Vec::new())).await;
-            let why = "the other side encrypts, and this one doesn't: both need the same `tls` in their cluster file";
+            let why = "the other side uses TLS, but this process doesn't; both need the same `tls` in their cluster \
+                file";
             return Err(LinkError::Io(Mismatch(why.into()).into()));
         }
 

@@ -67,9 +67,10 @@ impl Listener {
         if listener.name.is_some() && listener.sockets.iter().all(|(own, _)| own.ip().is_loopback()) {
             let own = listener.address();
             warn!(
-                "other hosts can't reach this process: here {address} means {own}, a loopback address; give the name this host's \
-                 real address in /etc/hosts, or set --listen 0.0.0.0:{}",
-                own.port()
+                %address,
+                resolved = %own,
+                hint = %format_args!("map the name to this host's real address in /etc/hosts, or set --listen 0.0.0.0:{}", own.port()),
+                "other hosts can't reach this process, because its host name resolves to a loopback address"
             );
         }
         Ok(listener)
@@ -131,7 +132,7 @@ impl Listener {
                 // Binding fails if this host doesn't have the address yet. It is then tried again
                 // after the next lookup.
                 if self.add(address).await.unwrap_or(false) {
-                    info!(%address, "its name has a new address: takes connections there too");
+                    info!(%address, "this process's host name resolves to a new address; listening there too");
                 }
             }
         }

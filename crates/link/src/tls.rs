@@ -112,7 +112,8 @@ pub struct CredentialsError {
 impl fmt::Display for CredentialsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(path) = &self.path else { return f.write_str(&self.why) };
-        let advice = if self.is_external { "" } else { "; `synod admin certificates` makes new ones" };
+        let advice =
+            if self.is_external { "" } else { "; create new certificates with `synod admin certificates`" };
         write!(f, "{}: {}{advice}", path.display(), self.why)
     }
 }
@@ -357,11 +358,11 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     let key = PrivateKeyDer::from_pem_slice(
         &fs::read(file).map_err(|error| CredentialsError::unreadable(file, error))?,
     )
-    .map_err(|_| refuse(file, "it has no private key beside the certificate".into()))?;
+    .map_err(|_| refuse(file, "the file contains a certificate, but no private key".into()))?;
     let mode = fs::metadata(file).map(|metadata| metadata.permissions().mode()).unwrap_or_default();
     if mode & 0o007 != 0 {
         let why =
-            format!("every user of this host can read its key; protect it (chmod 600 {})", file.display());
+            format!("every user of this host can read the private key (run `chmod 600 {}`)", file.display());
         return Err(refuse(file, why));
     }
 
@@ -374,7 +375,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     // Fail here if peers would refuse the certificate, because this side can give a clearer error.
     let is_valid_for = |name: &str| has_name(&chain[0], name) || user_under(&chain[0], name).is_some();
     if let Some(name) = name.filter(|name| !is_valid_for(name)) {
-        return Err(refuse(file, format!("it isn't the certificate of {name}")));
+        return Err(refuse(file, format!("the file isn't the certificate of {name}")));
     }
     if name.is_some() {
         verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(own)?;
@@ -434,7 +435,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Credentials
     let text = fs::read(path).map_err(|error| CredentialsError::unreadable(path, error))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let all = all.map_err(|error| refuse(error.to_string()))?;
-    if all.is_empty() { Err(refuse("it has no certificate".into())) } else { Ok(all) }
+    if all.is_empty() { Err(refuse("the file contains no certificate".into())) } else { Ok(all) }
 }
 
 /// The user named in the certificate that clients with this cluster file present. `None` if the
@@ -466,7 +467,7 @@ pub(crate) fn cluster_name(directory: &Path) -> Result<String, CredentialsError>
         Some(labels.rsplit_once(".client.")?.1.to_string())
     };
     let found = dns_names(&chain[0]).into_iter().find_map(name);
-    found.ok_or_else(|| CredentialsError::new(&path, "it isn't a client's certificate".into()))
+    found.ok_or_else(|| CredentialsError::new(&path, "the file isn't a client certificate".into()))
 }
 
 /// The user that a certificate names. `None` if it names no user. An example is the cluster's

@@ -31,7 +31,9 @@ const BUILT_IN: &[fn() -> CryptoProvider] = &[
 pub(super) fn provider() -> Result<Arc<CryptoProvider>, String> {
     let built_in = BUILT_IN.first().map(|provider| Arc::new(provider()));
     built_in.or_else(|| CryptoProvider::get_default().cloned()).ok_or_else(|| {
-        "this program has no cryptography for TLS: enable the feature `aws-lc-rs` or `ring` of synod-client".into()
+        "this program was built without a TLS crypto provider: enable the feature `aws-lc-rs` or `ring` \
+         of synod-client"
+            .into()
     })
 }
 

@@ -46,35 +46,35 @@ pub(crate) fn describe(error: &rustls::Error) -> String {
                 "the certificate has expired"
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "the certificate isn't valid yet: are the clocks of both hosts right?"
+                "the certificate isn't valid yet; check the clocks of both hosts"
             }
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "the certificate is from an authority that isn't in ca.pem, or in the trusted-ca-file"
+                "the certificate is signed by a CA that isn't in ca.pem or the trusted CA file"
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                "another process answers: its certificate has another name"
+                "the certificate has another name than expected, so another process answers at this address"
             }
             CertificateError::BadEncoding => {
                 "the certificate, or one of its dates or extensions, is malformed: issue it again"
             }
             CertificateError::Revoked => "the certificate is on the revocation list",
             CertificateError::Other(why) if why.0.is::<Mismatch>() => return why.to_string(),
-            other => return format!("the certificate doesn't work: {other}"),
+            other => return format!("the certificate is invalid: {other}"),
         },
         Tls::AlertReceived(AlertDescription::CertificateExpired) => {
-            "the other side says that this one's certificate has expired"
+            "the other side reports that this process's certificate has expired"
         }
         Tls::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
-            "the other side doesn't know the authority of this one's certificate"
+            "the other side doesn't trust the CA of this process's certificate"
         }
         Tls::AlertReceived(AlertDescription::CertificateUnknown) => {
-            "the other side refuses this one's certificate, and its log says why"
+            "the other side refused this process's certificate; see its log for the cause"
         }
-        Tls::AlertReceived(alert) => return format!("the other side refuses to encrypt: {alert:?}"),
+        Tls::AlertReceived(alert) => return format!("the other side refused the TLS handshake: {alert:?}"),
         Tls::InvalidMessage(_) => {
-            "the other side doesn't encrypt: both need the same `tls` in their cluster file"
+            "the other side doesn't use TLS; both need the same `tls` in their cluster file"
         }
-        Tls::NoCertificatesPresented => "the other side has no certificate",
+        Tls::NoCertificatesPresented => "the other side presented no certificate",
         other => return other.to_string(),
     };
     description.into()

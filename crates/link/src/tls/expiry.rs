@@ -121,12 +121,13 @@ impl Expiry {
         let is_news = LOGGED.lock().unwrap_or_else(PoisonError::into_inner).insert((self.clone(), days));
         if is_news {
             let when = days.map_or("has expired".into(), |days| {
-                format!("ends in {days} day{}", if days == 1 { "" } else { "s" })
+                format!("expires in {days} day{}", if days == 1 { "" } else { "s" })
             });
             warn!(
-                "the certificate {:?} {when}, and {} has it or depends on it: renew it, or remove it if nobody needs it",
-                self.common_name,
-                self.file.display()
+                common_name = ?self.common_name,
+                file = %self.file.display(),
+                hint = "renew the certificate, or remove it if it is unused",
+                "a certificate in use {when}"
             );
         }
     }

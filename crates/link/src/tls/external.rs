@@ -121,8 +121,9 @@ impl ExternalCertificates {
                 // certificate lacks the host, the peers that dial this member report that
                 // themselves.
                 _ if *file != self.identity[0] && self.must_name_host(&chain[0]) && !has_name(&chain[0], host) => format!(
-                    "the certificate doesn't name the host {host}, so it could be a client's: add that name, or give all members \
-                     --peer-cert-allowed-cn if it names no host, or --peer-skip-client-san-verification"
+                    "the certificate doesn't name the host {host}, so peers can't tell it from a client's \
+                     certificate. Add that name, or start all members with --peer-cert-allowed-cn (if \
+                     the certificate names no host) or --peer-skip-client-san-verification"
                 ),
                 Ok(()) | Err(_) => return None,
             };
@@ -159,12 +160,12 @@ impl ExternalCertificates {
         let file = self.identity[0].display();
         let chain = certificates(&self.identity[0])?;
         if !has_name(&chain[0], host_of(address)) {
-            return Ok(Some(format!("{file}: it doesn't name the host {}", host_of(address))));
+            return Ok(Some(format!("{file}: the certificate doesn't name the host {}", host_of(address))));
         }
 
         // Only warn, because the peers may have different trust files and flags.
         if let Err(error) = credentials.verify_peer(&chain, Some(address), UnixTime::now()) {
-            warn!("a peer with this member's settings would refuse {file}: {}", describe(&error));
+            warn!(%file, why = %describe(&error), "a peer with this member's settings would refuse this member's certificate");
         }
         Ok(self.defect_for_peers(address))
     }
@@ -231,7 +232,11 @@ impl ExternalCertificates {
             Some(authority) => Some(Trust::read(authority, &provider)?),
             None if is_gateway => None,
             None => Some(Trust::of_system(&self.system_authorities, &provider).ok_or_else(|| {
-                refuse("members need an authority to verify each other, and the system has none: give --peer-trusted-ca-file".into())
+                refuse(
+                    "members need a CA to verify each other, and the system's trust store is empty: set \
+                     --peer-trusted-ca-file"
+                        .into(),
+                )
             })?),
         };
 
@@ -311,9 +316,11 @@ impl ExternalCertificates {
         let mut versions = vec![&TLS13, &TLS12];
         versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
         if versions.is_empty() {
-            return Err("the allowed versions of TLS and cipher suites leave none to use: allow TLS 1.3, or a suite with \
-                        ECDHE and GCM or CHACHA20"
-                .into());
+            return Err(
+                "no cipher suite matches the allowed TLS versions and cipher suites: allow TLS 1.3, or a \
+                 suite with ECDHE and GCM or CHACHA20"
+                    .into(),
+            );
         }
         Ok((provider.into(), versions))
     }
@@ -381,12 +388,12 @@ fn identity(
     let chain = certificates(certificate)?;
     let text = fs::read(key).map_err(|error| CredentialsError::unreadable(key, error))?;
     let secret = PrivateKeyDer::from_pem_slice(&text)
-        .map_err(|_| CredentialsError::new(key, "it has no private key".into()))?;
+        .map_err(|_| CredentialsError::new(key, "the file contains no private key".into()))?;
 
     certified_key(chain, secret, provider).map_err(|error| {
         CredentialsError::new(
             certificate,
-            format!("it can't be used with {}: {}", key.display(), describe(&error)),
+            format!("the certificate can't be used with the key {}: {}", key.display(), describe(&error)),
         )
     })
 }

@@ -207,7 +207,9 @@ impl<'a> Fields<'a> {
         } else if self.key_usage.contains(&true) && self.key_usage.get(KEY_CERT_SIGN) != Some(&true) {
             Some("lacks keyCertSign in its key usage")
         } else if self.max_path_length.is_some_and(|max| below as u64 > max) {
-            Some("allows fewer intermediates (pathlen)")
+            Some(
+                "has a path length constraint (pathlen) that allows fewer intermediate CAs than the chain has",
+            )
         } else {
             None
         }

@@ -84,7 +84,7 @@ impl Source {
             Err(error) => {
                 let Some(known) = all.get_mut(self) else { return Err(error) };
                 if known.logged_error != error.why {
-                    warn!(%error, "goes on with the certificate that it has");
+                    warn!(%error, "can't reload the TLS files; keeping the current certificate");
                     known.logged_error = error.why;
                 }
             }
@@ -244,7 +244,7 @@ fn watch(opened: &Receiver<Watched>) {
             if all.len() < before {
                 warn!(
                     count = before - all.len(),
-                    "closed connections whose authority is no longer in ca.pem, or whose certificate is revoked"
+                    "closed connections whose CA is no longer in ca.pem, or whose certificate is revoked"
                 );
             }
         }

@@ -41,7 +41,12 @@ pub(super) fn host_of(address: &str) -> &str {
 /// The serial numbers in a file of revocation lists, in PEM or DER.
 pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, CredentialsError> {
     let bytes = std::fs::read(path).map_err(|error| CredentialsError::unreadable(path, error))?;
-    let unreadable = || CredentialsError::new(path, "it isn't a revocation list, in PEM or DER".into());
+    let unreadable = || {
+        CredentialsError::new(
+            path,
+            "the file isn't a certificate revocation list in PEM or DER format".into(),
+        )
+    };
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
     let mut lists = lists.map_err(|_| unreadable())?;
     if lists.is_empty() {
@@ -159,7 +164,8 @@ impl ServerAt {
             let is_generated = Fields::of(certificate)
                 .is_some_and(|it| it.names.valid_dns().any(|name| name.ends_with(".synod.internal")));
             let remedy = if is_generated {
-                ", since Synod has made it: restart that member with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+                ", because Synod generated it: restart that member with --peer-cert-file, --peer-key-file \
+                 and --peer-trusted-ca-file"
             } else {
                 ""
             };

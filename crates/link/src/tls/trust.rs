@@ -178,8 +178,9 @@ impl Trust {
         // Find the anchor by pointer, not by equality. A CA and its renewal have equal anchors, but
         // different dates.
         let index = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
-        let root = &self.certificates[index.ok_or("the certificate's authority is unknown")?];
-        let root = Fields::of(root).ok_or("the certificate's authority is malformed: issue it again")?;
+        let root = &self.certificates[index.ok_or("the certificate's CA is unknown")?];
+        let root =
+            Fields::of(root).ok_or("the certificate's CA is malformed: issue the CA certificate again")?;
         let intermediates = Vec::from_iter(path.intermediate_certificates().map(|used| {
             &chain
                 .iter()
@@ -194,14 +195,18 @@ impl Trust {
                 fields.defect_as_signer(below).or((!is_current).then_some("has expired, or isn't valid yet"));
             if let Some(defect) = defect.map(String::from).or_else(|| fields.defect(side)) {
                 return Err(format!(
-                    "the certificate's authority {:?} {defect}",
+                    "the certificate's CA {:?} {defect}",
                     fields.common_name.as_deref().unwrap_or_default()
                 ));
             }
         }
 
         if !chain[0].original.policies.satisfy(intermediates.iter().rev().map(|one| &one.policies)) {
-            return Err("the certificate lacks a policy that its chain requires: issue it again with its authority's certificatePolicies".into());
+            return Err(
+                "the certificate lacks a policy that its chain requires: issue it again with its CA's \
+                 certificatePolicies"
+                    .into(),
+            );
         }
         Ok(())
     }
@@ -224,9 +229,11 @@ fn translate(error: webpki::Error) -> Error {
         webpki::Error::UnknownIssuer => CertificateError::UnknownIssuer.into(),
         webpki::Error::InvalidSignatureForPublicKey => CertificateError::BadSignature.into(),
         webpki::Error::CaUsedAsEndEntity => refusal(
-            "the certificate is an authority's (CA:TRUE): issue it again with CA:FALSE, or add it to the trusted ones".into(),
+            "the certificate is a CA certificate (CA:TRUE): issue it again with CA:FALSE, or add it to \
+             the trusted CA file"
+                .into(),
         ),
-        other => refusal(format!("the certificate doesn't work: {:.200}", other.to_string())),
+        other => refusal(format!("the certificate is invalid: {:.200}", other.to_string())),
     }
 }
 
