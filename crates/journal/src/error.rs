@@ -9,8 +9,8 @@ use crate::io_errors::{ClassifiedError, ErrorClass, is_missing};
 
 /// What follows if a journal has lost votes which it may have promised to keep (S12). The program
 /// that runs the acceptor adds how it is replaced.
-const WARNING: &str = "This acceptor may have voted on what is lost, so it must not start. What a quorum of the other \
-    acceptors holds is safe. It has to be replaced: never restore it from a copy or an image";
+const WARNING: &str = "This acceptor may have lost votes, so it must not start. Data that a quorum of the other acceptors holds \
+    is safe. The acceptor has to be replaced: never restore it from a copy or an image";
 
 /// Why the journal can't go on. Cheap to clone: a journal that has failed answers every later call
 /// with the same error.
@@ -18,7 +18,7 @@ const WARNING: &str = "This acceptor may have voted on what is lost, so it must 
 pub enum Error {
     /// A disk operation failed. The journal does not retry it (S3): after a failed sync, what is on
     /// the disk is unknown.
-    #[error("can't {action} {name}: {source}. Everything acknowledged is synced")]
+    #[error("can't {action} {name}: {source}. All acknowledged votes were synced before this error")]
     Io {
         /// The operation, as a verb.
         action: &'static str,
@@ -31,8 +31,8 @@ pub enum Error {
     /// The disk has no free space for another segment. The journal still takes batches that fit
     /// into its preallocated space.
     #[error(
-        "no space for {name} of {needed_bytes} bytes. Everything acknowledged is safe. Free space on this disk, then try \
-         again: nothing was written to the log"
+        "no space for the journal segment {name} ({} MiB). No acknowledged vote was lost. Free some space \
+         on this disk", .needed_bytes.div_ceil(1 << 20)
     )]
     NoSpace {
         /// The file that was being prepared.
@@ -44,7 +44,7 @@ pub enum Error {
     /// The file for another segment can't be opened at the moment, for instance for lack of
     /// descriptors. As after [`Error::NoSpace`], the journal still takes batches that fit into its
     /// own space.
-    #[error("can't open {name}: {source}. Everything acknowledged is safe")]
+    #[error("can't open {name}: {source}. No acknowledged vote was lost")]
     NoFile {
         /// The file that was to be prepared.
         name: String,
@@ -72,8 +72,8 @@ pub enum Error {
 
     /// A segment has a format that this program can't read.
     #[error(
-        "{name} has journal format {found}, and this program reads {supported}. The data is untouched. Start the program \
-         version that wrote it"
+        "{name} has journal format {found}, but this release reads format {supported}. The data is \
+         untouched. Start the release that wrote the journal"
     )]
     Format {
         /// The segment's file.
@@ -86,7 +86,7 @@ pub enum Error {
 
     /// The caller refused a head or a record during recovery, for instance because it is another
     /// acceptor's.
-    #[error("refused at {name}, offset {offset}: {source}")]
+    #[error("can't use the journal ({name}, offset {offset}): {source}")]
     Refused {
         /// The segment's file.
         name: String,
@@ -98,8 +98,8 @@ pub enum Error {
 
     /// Another process has this directory open.
     #[error(
-        "{} is in use by process {pid}. Nothing was changed. Stop that process first, or give this one a directory of its \
-         own", directory.display()
+        "{} is in use by process {pid}. Nothing was changed. Stop that process first, or give this \
+         process its own data directory", directory.display()
     )]
     Locked {
         /// The directory.
@@ -109,7 +109,8 @@ pub enum Error {
     },
 
     /// The directory can't be opened, created or locked.
-    #[error("can't open the directory {}: {source}. Nothing was changed; is the disk mounted?", directory.display())]
+    #[error("can't open the directory {}: {source}. Nothing was changed. Check that the disk is mounted and the \
+        directory is writable", directory.display())]
     Directory {
         /// The directory.
         directory: PathBuf,
@@ -118,7 +119,7 @@ pub enum Error {
     },
 
     /// The options contradict each other.
-    #[error("unusable journal options: {what}. Nothing was changed")]
+    #[error("invalid journal options: {what}. Nothing was changed")]
     Options {
         /// What is wrong.
         what: String,

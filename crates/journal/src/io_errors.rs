@@ -153,7 +153,7 @@ pub fn retry_transient<T, E: Display>(
 #[cold]
 fn back_off(failures: u64, error: &dyn Display) -> Duration {
     if failures.is_multiple_of(LOG_EVERY_ATTEMPTS) {
-        warn!(%error, "waits for its disk, and tries again: is the disk mounted and writable, and does it have free space?");
+        warn!(%error, hint = "check that the disk is mounted and writable, and has free space", "a disk operation failed; retrying");
     }
     let pause = MAX_BACKOFF.min(MIN_BACKOFF * (1 << failures.min(16)));
     std::thread::sleep(pause);

@@ -274,7 +274,7 @@ fn replay_batch<F>(
         Error::damaged(
             name,
             batch.offset,
-            "the records of this batch do not add up, though its checksum matches",
+            "the record lengths in this batch are inconsistent, although its checksum matches",
         )
     })?;
     for record in records {
@@ -296,7 +296,7 @@ fn check_segment_boundary<F>(segment: &Segment<F>, end: &ScanEnd, next: &Head) -
     let allowed = next.sealed_through;
     if end.last < synced {
         let what = format!(
-            "batch {} is not sound, but batches up to {synced} were synced (so says {})",
+            "batch {} is corrupt, but batches up to {synced} were synced (according to {})",
             end.last + 1,
             segment_name(next.segment)
         );
@@ -317,12 +317,12 @@ fn check_segment_boundary<F>(segment: &Segment<F>, end: &ScanEnd, next: &Head) -
 /// stops recovery.
 fn classify_tail<F>(segment: &Segment<F>, end: &ScanEnd) -> Result<Option<TornTail>, Error> {
     if end.last < segment.head.sealed_through {
-        let what = format!("batch {} is not sound, but it was synced with the head", end.last + 1);
+        let what = format!("batch {} is corrupt, but it was synced with the segment header", end.last + 1);
         return Err(Error::damaged(&segment.name, end.offset, what));
     }
     if let Some(later) = end.later_entry(&segment.head) {
         let what = format!(
-            "batch {} is not sound, but it was synced: a later entry stands at offset {later}",
+            "batch {} is corrupt, but it was synced: a later entry follows at offset {later}",
             end.last + 1
         );
         return Err(Error::damaged(&segment.name, end.offset, what));

@@ -104,5 +104,8 @@ impl SegmentExtent {
 }
 
 fn corrupt_at(offset: u64) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("the data at offset {offset} isn't what was written"))
+    io::Error::new(
+        ErrorKind::InvalidData,
+        format!("the data at offset {offset} differs from what was written"),
+    )
 }

@@ -32,33 +32,42 @@ impl<F: DiskFile> Segment<F> {
         let size = file.size().map_err(unreadable)?;
         let mut fixed = [0; HEAD_BYTES];
         if size < HEAD_BYTES as u64 {
-            return Err(Error::damaged(&name, size, "the file is shorter than a segment's head"));
+            return Err(Error::damaged(&name, size, "the file is shorter than a segment header"));
         }
         file.read_at(0, &mut fixed).map_err(unreadable)?;
         let head = Head::decode(&fixed).map_err(|bad| match bad {
-            BadHead::Damaged => Error::damaged(&name, 0, "the head is not a segment's head"),
+            BadHead::Damaged => Error::damaged(&name, 0, "the file doesn't start with a segment header"),
             BadHead::Format(found) => Error::Format { name: name.clone(), found, supported: FORMAT },
         })?;
         if head.blob_bytes > size - HEAD_BYTES as u64 {
-            return Err(Error::damaged(&name, 0, "the head reaches beyond the end of the file"));
+            return Err(Error::damaged(&name, 0, "the segment header extends beyond the end of the file"));
         }
         let mut blob = vec![0; head.blob_bytes as usize];
         file.read_at(HEAD_BYTES as u64, &mut blob).map_err(unreadable)?;
         if !head.verify(&fixed, &blob) {
-            return Err(Error::damaged(&name, 0, "the checksum of the head does not match"));
+            return Err(Error::damaged(&name, 0, "the checksum of the segment header does not match"));
         }
         if head.segment != segment {
             return Err(Error::damaged(&name, 0, format!("the file holds segment {:016x}", head.segment)));
         }
         if !head.is_consistent() {
-            return Err(Error::damaged(&name, 0, "the head contradicts itself, though its checksum matches"));
+            return Err(Error::damaged(
+                &name,
+                0,
+                "the segment header is inconsistent, although its checksum matches",
+            ));
         }
         if size < head.prepared_bytes {
-            let what = format!("the file ends here, but it was prepared with {} bytes", head.prepared_bytes);
+            let what =
+                format!("the file ends here, but it was preallocated with {} bytes", head.prepared_bytes);
             return Err(Error::damaged(&name, size, what));
         }
         if head.first_batch == 0 || head.prepared_bytes < head.end() {
-            return Err(Error::damaged(&name, 0, "the head contradicts itself, though its checksum matches"));
+            return Err(Error::damaged(
+                &name,
+                0,
+                "the segment header is inconsistent, although its checksum matches",
+            ));
         }
         Ok(Segment { file, name, head, blob: blob.into() })
     }
@@ -139,15 +148,16 @@ pub(crate) fn read_batch<F: DiskFile>(
             (records, payload_bytes, payload_checksum)
         }
         Some(Entry::Batch { .. } | Entry::Seal { .. }) | None => {
-            return Err(damaged("was synced here, and is not here"));
+            return Err(damaged("was synced at this offset, but is missing"));
         }
     };
     let mut payload = vec![0; payload_bytes as usize];
     file.read_at(offset + HEADER_BYTES as u64, &mut payload).map_err(unreadable)?;
     if xxh3_64_with_seed(&payload, head.seed(offset)) != payload_checksum {
-        return Err(damaged("was synced here, and its checksum does not match"));
+        return Err(damaged("was synced at this offset, but its checksum does not match"));
     }
-    split(&payload.into(), records).ok_or_else(|| damaged("does not add up, though its checksum matches"))
+    split(&payload.into(), records)
+        .ok_or_else(|| damaged("has inconsistent record lengths, although its checksum matches"))
 }
 
 /// A batch whose checksum matches.

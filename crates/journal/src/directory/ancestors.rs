@@ -39,10 +39,10 @@ impl Ancestors {
         };
 
         format!(
-            "{lost} was removed, renamed or replaced while this process used it, so new writes would be lost: is \
-             the disk mounted? Before this process starts again, put back the whole directory, and any other that \
-             was replaced with it. If the process has already restarted, keep both versions, because each may have \
-             writes that the other lacks"
+            "{lost} was removed, renamed or replaced while this process used it, so new writes would be \
+             lost. Check that the disk is mounted. Before this process starts again, put back the whole \
+             directory, and any other that was replaced with it. If the process has already restarted, \
+             keep both versions, because each may have writes that the other lacks"
         )
     }
 }

@@ -37,7 +37,7 @@ impl Support {
     fn refuses(&self, error: &io::Error) -> bool {
         let is_unsupported = matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported);
         if is_unsupported && self.0.set(false).is_ok() {
-            warn!(%error, "this file system can't do direct writes: writes through the page cache, which is slower");
+            warn!(%error, "this file system doesn't support direct I/O; writing through the page cache, which is slower");
         }
         is_unsupported && self.is_refused()
     }

@@ -143,7 +143,7 @@ impl<F: DiskFile> Spare<F> {
         // If a later step fails, the file is filled with zeros again before any use.
         *self = Spare::new();
         let failed = |action| move |source| space_or_io(action, SPARE, size, source);
-        file.write_synced_at(0, parts).map_err(failed("write and sync the head of"))?;
+        file.write_synced_at(0, parts).map_err(failed("write and sync the header of"))?;
         // Sync the head before the rename: then a segment without a valid head can only be damage.
         disk.rename(SPARE, name).map_err(failed("rename"))?;
         disk.sync_directory().map_err(|source| Error::io("sync the directory of", name, source))?;

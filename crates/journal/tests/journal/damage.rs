@@ -171,7 +171,7 @@ fn the_caller_can_refuse() {
     let error = synod_journal::Recovery::read(journal.disk, journal.options, refuse).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "refused at segment-0000000000000001, offset 0: the cluster is another one"
+        "can't use the journal (segment-0000000000000001, offset 0): the cluster is another one"
     );
 }
 
