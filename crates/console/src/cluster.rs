@@ -7,24 +7,24 @@ use synod_protocol::cluster::{ClusterError, Override, Protection, Settings, is_l
 use synod_protocol::{Cluster, NodeId};
 
 /// The risk of `--insecure`.
-pub const INSECURE: &str = "what goes to other hosts isn't encrypted: whoever can see it, or can reach these ports, can read and change \
-                            everything and stop the cluster";
-const ADVICE: &str = "`synod admin certificates` makes what encryption needs. If you trust everybody on that network, use --insecure \
-                      (SYNOD_INSECURE=true)";
+pub const INSECURE: &str = "traffic to other hosts isn't encrypted, so anyone who can see it or reach these ports can read and \
+    change all data, and stop the cluster";
+const ADVICE: &str = "hint: create certificates with `synod admin certificates`, or pass --insecure (SYNOD_INSECURE=true) if \
+    you trust everyone on the network";
 
 /// Which cluster, and how to connect to it.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ClusterFlags {
-    /// The cluster file: which processes there are and where, quorums, limits, tuning. The same for
-    /// every process and client of a cluster
+    /// The cluster file, which lists the members, their addresses and the cluster's settings. All
+    /// processes and clients of a cluster use the same file
     #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE", global = true)]
     pub cluster: Option<PathBuf>,
-    /// Encrypt connections, with the certificates in this directory instead of that in the cluster
-    /// file's `tls`
+    /// Encrypt connections with the certificates in this directory. Overrides `tls` in the cluster
+    /// file
     #[arg(long, env = "SYNOD_TLS", value_name = "DIR", global = true)]
     pub tls: Option<PathBuf>,
-    /// Allow connections to other hosts though nothing is encrypted: whoever can reach the network
-    /// between them, or these ports, can read and change everything, and stop the cluster
+    /// Allow unencrypted connections to other hosts. Anyone who can see the traffic or reach these
+    /// ports can then read and change all data, and stop the cluster
     #[arg(long, env = "SYNOD_INSECURE", global = true)]
     pub insecure: bool,
 }
@@ -34,15 +34,20 @@ pub struct ClusterFlags {
 pub enum ClusterFileError {
     /// No file was named.
     #[error(
-        "which cluster? Name its file with --cluster FILE or SYNOD_CLUSTER (deploy/local.toml is an example)"
+        "no cluster was specified\nhint: name its cluster file with --cluster FILE or SYNOD_CLUSTER \
+         (deploy/local.toml is an example)"
     )]
     Unnamed,
     /// No file was named, and the user has no cluster either.
-    #[error("{}. Or start one on this host: `synod-supervisor up`", ClusterFileError::Unnamed)]
+    #[error(
+        "no cluster was specified\nhint: start a local cluster with `synod-supervisor up`, or name a cluster \
+         file with --cluster FILE or SYNOD_CLUSTER"
+    )]
     NoOwn,
     /// The file can't be read.
     #[error(
-        "cannot read the cluster file {}: {error}; nothing was started; name it with --cluster FILE or SYNOD_CLUSTER (deploy/local.toml is an example)",
+        "cannot read the cluster file {}: {error}\nhint: check the path in --cluster FILE or \
+         SYNOD_CLUSTER (deploy/local.toml is an example)",
         path.display()
     )]
     Unreadable {
@@ -53,7 +58,7 @@ pub enum ClusterFileError {
         error: io::Error,
     },
     /// The file is wrong, or a setting that overrides it.
-    #[error("in cluster file {}, with its overrides: {}; nothing was started", path.display(), shortened(error))]
+    #[error("in cluster file {}, or a flag or variable that overrides it: {}", path.display(), shortened(error))]
     Wrong {
         /// The file.
         path: PathBuf,
@@ -62,11 +67,13 @@ pub enum ClusterFileError {
     },
     /// Both encryption and none are asked for.
     #[error(
-        "`tls` (in the cluster file, or as a flag) asks for encryption, and --insecure for none; nothing was started; leave one of them out"
+        "--insecure conflicts with the `tls` setting (from the cluster file, --tls or SYNOD_TLS)\nhint: \
+         leave one of them out"
     )]
     Contradiction,
     /// The cluster has several hosts, and nothing protects their connections.
-    #[error("cluster file {} has {node} on another host, at {address}, and {INSECURE}; nothing was started. {ADVICE}", path.display())]
+    #[error("cluster file {} has {node} on another host, at {address}, but TLS isn't configured: \
+        {INSECURE}\n{ADVICE}", path.display())]
     OtherHost {
         /// The file.
         path: PathBuf,
@@ -76,10 +83,10 @@ pub enum ClusterFileError {
         address: String,
     },
     /// Other hosts can reach an address, and nothing protects the connections.
-    #[error("other hosts can reach {0}, and {INSECURE}; nothing was started. {ADVICE}")]
+    #[error("other hosts can reach {0}, but TLS isn't configured: {INSECURE}\n{ADVICE}")]
     Reachable(String),
     /// The text isn't a valid listen address.
-    #[error("the address to listen at, {0:?}, {1}; nothing was started")]
+    #[error("the listen address {0:?} {1}")]
     NoAddress(String, &'static str),
 }
 

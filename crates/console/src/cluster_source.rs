@@ -24,7 +24,7 @@ pub enum ClusterSource {
 
 /// The error for a command line that has both `--cluster` and `--endpoints`.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("--cluster and --endpoints both name a cluster; nothing was done; leave one of them out")]
+#[error("--cluster and --endpoints can't be used together\nhint: leave one of them out")]
 pub struct ConflictingFlags;
 
 impl ClusterSource {
@@ -71,8 +71,9 @@ impl ClusterSource {
         };
         (!addresses.split(',').any(is_listed)).then(|| {
             format!(
-                "this command uses {}, which lists no address of SYNOD_ENDPOINTS ({addresses:?}). `synod` and the \
-                 supervisor's control commands follow that variable, and may reach another cluster; unset it, or give them --cluster",
+                "this command uses {}, which lists no address of SYNOD_ENDPOINTS ({addresses:?}). `synod` \
+                 and the supervisor's control commands use that variable, so they may reach another \
+                 cluster. Unset the variable, or pass --cluster to those commands",
                 file.display()
             )
         })

@@ -46,10 +46,10 @@ fn whole(unit: &'static str, unit_ms: u64, allowed: &impl RangeBounds<u64>) -> V
         match allowed {
             _ if ms.is_multiple_of(unit_ms) && allowed.contains(&(ms / unit_ms)) => Ok(ms / unit_ms),
             (Bound::Included(min), Bound::Included(max)) => {
-                Err(format!("it must be whole {unit}, from {min} to {max}"))
+                Err(format!("expected a whole number of {unit}, from {min} to {max}"))
             }
-            (Bound::Included(min), _) => Err(format!("it must be whole {unit}, at least {min}")),
-            _ => Err(format!("it must be whole {unit}")),
+            (Bound::Included(min), _) => Err(format!("expected a whole number of {unit}, at least {min}")),
+            _ => Err(format!("expected a whole number of {unit}")),
         }
     })
 }
@@ -59,7 +59,7 @@ fn total_ms(text: &str, plain_ms: u64) -> Result<u64, String> {
     let total = total.filter(|ms| (0.0..u64::MAX as f64).contains(ms));
     total
         .map(|ms| ms.round() as u64)
-        .ok_or_else(|| "write a duration like 500ms, 30s, 5m, 1h30m or 2d".into())
+        .ok_or_else(|| "expected a duration like 500ms, 30s, 5m, 1h30m or 2d".into())
 }
 
 /// The sum of numbers that each have a unit.

@@ -138,7 +138,12 @@ pub(crate) fn has_begun() -> bool {
 pub(crate) fn report_exit(text: &str) -> bool {
     let has_begun = has_begun();
     if has_begun {
-        tracing::error!(target: EXIT_TARGET, "{}", printable(text));
+        // A log entry is one line, so an error's hint goes into a field.
+        let text = printable(text);
+        match text.split_once("\nhint: ") {
+            Some((error, hint)) => tracing::error!(target: EXIT_TARGET, hint, "{error}"),
+            None => tracing::error!(target: EXIT_TARGET, "{text}"),
+        }
     }
     has_begun
 }
@@ -203,7 +208,5 @@ fn write_lines() {
         }
         destination(line).is_ok()
     };
-    STDERR.drain(write, |lines| {
-        tracing::warn!(lines, "the log couldn't be written for a while: lines are lost")
-    });
+    STDERR.drain(write, |lines| tracing::warn!(lines, "dropped log lines while the log output was blocked"));
 }

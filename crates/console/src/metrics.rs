@@ -128,11 +128,17 @@ impl MetricsPage {
         let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         let max_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
 
-        self.gauge("process_start_time_seconds", "When it started, in seconds since 1970").value(started);
-        self.counter("process_cpu_seconds_total", "Processor time that it used").value(cpu);
-        self.gauge("process_resident_memory_bytes", "Memory that it uses").value(resident as f64);
-        self.gauge("process_open_fds", "Files and connections that it has open").value(files as f64);
-        self.gauge("process_max_fds", "Files and connections that it may open").value(max_files as f64);
+        self.gauge(
+            "process_start_time_seconds",
+            "Start time of the process, in seconds since the Unix epoch",
+        )
+        .value(started);
+        self.counter("process_cpu_seconds_total", "CPU time used by the process, in seconds").value(cpu);
+        self.gauge("process_resident_memory_bytes", "Resident memory of the process, in bytes")
+            .value(resident as f64);
+        self.gauge("process_open_fds", "Number of open file descriptors, including connections")
+            .value(files as f64);
+        self.gauge("process_max_fds", "Maximum number of open file descriptors").value(max_files as f64);
     }
 
     /// Adds all samples of `other` to this page. If `node` is given, each added sample gets it as
