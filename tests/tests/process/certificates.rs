@@ -50,7 +50,7 @@ async fn a_clients_own_mistake_is_named_and_is_no_outage() {
     for (daemons, mistake, word) in [
         (&daemons, "--tls none", "client.pem"),
         (&daemons, "--tls old", "expired"),
-        (&daemons, "--tls foreign", "authority"),
+        (&daemons, "--tls foreign", " CA "),
         (&daemons, "--cluster plain.toml", "`tls`"),
         (&plain, "--tls keys", "`tls`"),
     ] {

@@ -245,7 +245,7 @@ async fn s7_of_two_learners_that_differ_neither_serves_until_the_operator_decide
     daemons.start(L2);
     wait_for_learners(&daemons, 2, "; serves no client").await;
     expect(&daemons, &["admin", "divergence"], 1, &["  planted\n    l1: absent\n    l2: modified"]);
-    expect(&daemons, &["status", "--check"], 1, &["suspects divergence"]);
+    expect(&daemons, &["status", "--check"], 1, &["suspected divergence"]);
     let gateway = Gateway::start(&daemons.file);
     for call in ["maintenance/alarm", "maintenance/status"] {
         daemons

@@ -39,7 +39,7 @@ async fn data_is_for_its_process_alone_and_missed_when_it_goes() {
         fs::remove_dir_all(daemons.data_dir(node)).unwrap();
         let (code, log) = daemons.ended(node).await;
         assert_eq!(code, Some(1), "it may come back: {log}");
-        assert!(log.contains("is the disk mounted?"), "{log}");
+        assert!(log.contains("Check that the disk is mounted"), "{log}");
         assert!(log.contains("was removed, renamed or replaced") && log.contains("synod status"), "{log}");
     }
 }

@@ -233,7 +233,7 @@ async fn acceptors_on_small_disks_take_writes_without_end() {
             Ok(disk) if bytes == TINY_BYTES => {
                 daemons.start(AcceptorId(id));
                 let (code, log) = daemons.ended(AcceptorId(id)).await;
-                assert!(code == Some(3) && log.contains("an acceptor needs"), "{log}");
+                assert!(code == Some(3) && log.contains("too small for an acceptor"), "{log}");
                 drop(disk);
             }
             Ok(disk) => mounted.push(disk),

@@ -83,7 +83,7 @@ async fn processes_report_their_metrics_and_readiness() {
     let (a1, p1, l1) = (AcceptorId(1).into(), ProposerId(1).into(), LearnerId(1).into());
     daemons.wait_for("a1 to answer", async |daemons| daemons.status(a1).await).await;
     let (code, text) = get(&daemons, a1, "/readyz").await;
-    assert!(code == 503 && text.contains("isn't open"), "{code} {text}");
+    assert!(code == 503 && text.contains("hasn't joined a cluster"), "{code} {text}");
     assert_eq!(get(&daemons, a1, "/livez").await.0, 200, "it lives, though it isn't ready");
     daemons.form().await;
     daemons.wait_until_serving().await;

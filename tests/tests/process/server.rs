@@ -155,7 +155,7 @@ fn a_server_without_a_file_serves_and_outlives_a_damaged_learner() {
     server.wait_for("has stopped");
     until("its status", || {
         let status = run(with_home("synod"), &folder, "status").1;
-        status.contains("l1 is stopped, though its server runs") && status.contains("leading")
+        status.contains("l1 is stopped, although its server is running") && status.contains("leading")
     });
     std::fs::rename(data.join("a1"), data.join("gone")).unwrap();
     assert_eq!(server.exit_code(), Some(1), "S3: a failed disk ends all roles: {}", server.log());

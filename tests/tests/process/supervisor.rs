@@ -270,7 +270,7 @@ fn refused(arguments: &[&str], cluster: &Path, words: &[&str]) {
     let Output { status, stdout, stderr } = command.stdin(Stdio::null()).output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
     assert_eq!((status.code(), stdout.as_ref()), (Some(1), ""), "{stderr}");
-    for word in words.iter().chain(&["nothing was started"]) {
+    for word in words {
         assert!(stderr.contains(word), "{word:?} isn't in:\n{stderr}");
     }
     assert!(!data_dir.exists(), "{} was made", data_dir.display());

@@ -62,7 +62,7 @@ fn s12_changed_limits_in_one_file_are_refused() {
         // Every role refuses such a caller at the hello.
         for node in daemons.nodes() {
             let refused = connect(&other, node).await.map(|_| ()).unwrap_err().to_string();
-            says(&refused, &["other [limits]", &node.to_string(), "same cluster file"]);
+            says(&refused, &["different [limits]", &node.to_string(), "same cluster file"]);
         }
         // A proposer started with this file never leads, and says why.
         let (leader, _) = daemons.wait_for_leader().await;
@@ -73,7 +73,7 @@ fn s12_changed_limits_in_one_file_are_refused() {
         daemons.start(stranger);
         daemons
             .wait_for("the stranger to say why", async |daemons| {
-                daemons.log(stranger)[before..].contains("other [limits]").then_some(())
+                daemons.log(stranger)[before..].contains("different [limits]").then_some(())
             })
             .await;
         assert_eq!(daemons.wait_for_leader().await.0, leader);
@@ -84,7 +84,7 @@ fn s12_changed_limits_in_one_file_are_refused() {
         daemons.start(A1);
         let (code, log) = daemons.ended(A1).await;
         assert_eq!(code, Some(3), "{log}");
-        says(&log[before..], &["formed with other [limits]", "start it with the [limits]"]);
+        says(&log[before..], &["created with other [limits]", "with the original [limits]"]);
     });
 }
 

@@ -179,14 +179,14 @@ fn of_two_proposers_with_one_id_the_second_waits_and_both_say_so() {
         second.start(P1);
         daemons
             .wait_for("the second to say why it waits", async |_| {
-                second.log(P1).contains("another one runs as p1").then_some(())
+                second.log(P1).contains("another process already runs as p1").then_some(())
             })
             .await;
         let refusal = daemons
             .wait_for("the first to say that there is a second", async |daemons| {
                 let status = synod::status::status(&daemons.cluster).await.to_string();
                 let line = status.lines().find(|line| line.contains("says that it is p1 too"))?.to_string();
-                daemons.log(P1).contains("another process says that it is p1").then_some(line)
+                daemons.log(P1).contains("claims this process's id").then_some(line)
             })
             .await;
         let here = daemons.cluster.address(P1.into()).unwrap();

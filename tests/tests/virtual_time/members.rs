@@ -13,10 +13,10 @@ use crate::{Daemons, for_seeds};
 
 /// What the leader logs at each step of a reconfiguration.
 const STEPS: [&str; 4] = [
-    "brings new members up to date",
-    "counts votes in old and new members",
-    "asks acceptors to vote for new members",
-    "new members are in force",
+    "bringing the new members up to date",
+    "a quorum of both the old and the new members",
+    "asking the acceptors to vote for the new membership",
+    "membership change completed",
 ];
 
 /// Who fails at a step.

@@ -47,7 +47,7 @@ fn a_leader_that_hangs_between_two_rare_probes_is_replaced_promptly() {
         let daemons = at_rest("quiescent-failover").await;
         for round in 0..5 {
             let (leader, standby) = leader_and_standby(&daemons).await;
-            let campaigns = || daemons.log(standby).matches("prepares").count();
+            let campaigns = || daemons.log(standby).matches("starting an election").count();
             let before = campaigns();
 
             // This is the election timeout, the longest backoff, and one usual probe interval.

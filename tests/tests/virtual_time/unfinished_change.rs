@@ -45,7 +45,7 @@ async fn interrupted_at(moment: &str) -> Daemons {
 #[test]
 fn two_intact_disks_of_three_serve_if_the_third_died_before_the_vote() {
     for_seeds(async || {
-        let daemons = interrupted_at("brings new members up to date").await;
+        let daemons = interrupted_at("bringing the new members up to date").await;
         daemons.client().put("key", "after").await.expect("a vote began without a quorum");
         let status = synod::status::status(&daemons.cluster).await;
         assert!(status.acceptors.quorum && status.heir.is_none(), "{status}");
@@ -55,7 +55,7 @@ fn two_intact_disks_of_three_serve_if_the_third_died_before_the_vote() {
 #[test]
 fn status_names_an_unfinished_change_and_both_ways_out_work() {
     for_seeds(async || {
-        let mut daemons = interrupted_at("asks acceptors to vote").await;
+        let mut daemons = interrupted_at("asking the acceptors to vote").await;
         let status = synod::status::status(&daemons.cluster).await;
         assert!(!status.acceptors.quorum && status.heir == Some(2), "status counts a quorum: {status}");
         for text in ["unfinished reconfiguration", "start a2, and it finishes", "synod admin recover"] {

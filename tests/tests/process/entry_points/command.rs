@@ -82,7 +82,7 @@ impl EntryPoint for Synod {
         Box::pin(self.start(&typed(call)).ended().map(move |(code, output, said)| match code {
             Some(3) => Err(Unanswered::Failed),
             Some(4) => Err(Unanswered::Unknown),
-            Some(1) if said.contains("may not") => Err(Unanswered::Denied),
+            Some(1) if said.contains("permission denied") => Err(Unanswered::Denied),
             Some(1) if said.contains("overloaded") => Err(Unanswered::Failed),
             _ => {
                 assert!(!said.contains("synod: "), "{call:?}: exit code {code:?}: {said}");

@@ -70,13 +70,13 @@ async fn a7_a_certificate_lets_a_user_do_what_its_roles_may() {
         (&["role", "list"], Ok("r\tread config/, read-write own/")),
         (&["status"], Ok("leading")),
         (&["explain", "1"], Ok("slot 1")),
-        (&["get", "other"], Err("may not")),
-        (&["put", "config/a", "2"], Err("may not")),
-        (&["delete", "other"], Err("may not")),
-        (&["list"], Err("may not")),
-        (&["watch", "other"], Err("may not")),
-        (&["txn", "if absent other", "then put own/b 1"], Err("may not")),
-        (&["user", "give", "app", "root"], Err("may not")),
+        (&["get", "other"], Err("permission denied")),
+        (&["put", "config/a", "2"], Err("permission denied")),
+        (&["delete", "other"], Err("permission denied")),
+        (&["list"], Err("permission denied")),
+        (&["watch", "other"], Err("permission denied")),
+        (&["txn", "if absent other", "then put own/b 1"], Err("permission denied")),
+        (&["user", "give", "app", "root"], Err("permission denied")),
         (&["backup", backup.to_str().unwrap()], Err("client.pem")),
         (&["admin", "form"], Err("client.pem")),
     ] {
@@ -97,7 +97,7 @@ async fn a7_a_certificate_lets_a_user_do_what_its_roles_may() {
     operate(&daemons, &["role", "revoke", "r", "config/"], "").await;
     operate(&daemons, &["put", "config/a", "a secret value"], "").await;
     let ended = watch.next().await.unwrap_err().to_string();
-    assert!(ended.contains("may not"), "{ended}");
+    assert!(ended.contains("permission denied"), "{ended}");
 
     // Users are in a backup.
     operate(&daemons, &["backup", backup.to_str().unwrap()], "").await;

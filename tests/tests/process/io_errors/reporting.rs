@@ -53,11 +53,11 @@ async fn a_read_only_disk_is_reported_and_waited_for() {
     assert!(!status(&daemons).contains("read-only"));
     daemons.kill(A1);
     start(&mut daemons, A1, "open-to-write", Errno::ROFS, true);
-    logs(&daemons, A1, "waits for its disk").await;
+    logs(&daemons, A1, "a disk operation failed; retrying").await;
     let is_reported =
         async |daemons: &Daemons| status(daemons).contains("its disk is read-only").then_some(());
     daemons.wait_for("status to show it", is_reported).await;
-    assert_eq!(get(&daemons, A1, "/readyz").await, (503, "a1 waits: its disk is read-only\n".into()));
+    assert_eq!(get(&daemons, A1, "/readyz").await, (503, "a1 can't open its data directory: its disk is read-only\n".into()));
     daemons.stop(A1).await;
 }
 
@@ -118,13 +118,13 @@ async fn a_failed_read_of_a_table_is_tried_again() {
     let verified = verify.args(["store", "verify"]).arg(data).output().unwrap();
     assert_eq!(verified.status.code(), Some(2), "unread isn't damaged: {verified:?}");
     let switch = start(&mut daemons, L1, "read", Errno::IO, true);
-    logs(&daemons, L1, "waits for its disk").await;
+    logs(&daemons, L1, "a disk operation failed").await;
     switch.set(false);
     let client = daemons.client();
     client.get("key-0").await.unwrap();
     switch.set(true);
     let passes = async {
-        let again = async |daemons: &Daemons| daemons.log(L1).matches("waits for its disk").nth(1).map(drop);
+        let again = async |daemons: &Daemons| daemons.log(L1).matches("a disk operation failed").nth(1).map(drop);
         daemons.wait_for("a read to fail", again).await;
         switch.set(false);
     };
@@ -158,7 +158,7 @@ async fn a_log_that_works_again_reports_its_gap() {
     switch.set(false);
     daemons.start_all();
     daemons.form().await;
-    logs(&daemons, A1, "lines are lost").await;
+    logs(&daemons, A1, "dropped log lines").await;
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn a7_the_systems_authorities_vouch_only_for_dialed_hosts() {
         server
     });
     members[0].wait_for("peers can be forged");
-    members[0].wait_for("from an authority that isn't");
+    members[0].wait_for("signed by a CA that isn't");
 
     scene.issue("host", "ca", "/CN=host", "subjectAltName=DNS:other.example");
     trust_system_wide(&scene, "ca.crt");
@@ -141,7 +141,7 @@ fn each_certificate_that_a_member_relies_on_counts_for_its_expiry() {
     ));
     let status = || scene.run("synod", "status --cluster m/member/cluster.toml").1;
     until("a status", || status().contains("encrypted; the first certificate ends in 89 days"));
-    assert!(!status().contains("these certificates") && !member.log().contains("renew it"));
+    assert!(!status().contains("these certificates") && !member.log().contains("renew the certificate"));
 
     for (one, days) in all.into_iter().zip((3..=20).rev()) {
         issue(one, days);

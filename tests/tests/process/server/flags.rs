@@ -277,7 +277,7 @@ fn dialing_certificates(scene: &Scene) {
     scene.issue("host", "ca", "/CN=peer", &format!("{HOST} extendedKeyUsage=serverAuth"));
     let own = format!("{PEER_FILES} --peer-client-cert-file caller.crt --peer-client-key-file caller.key");
     for (flags, extensions, words) in
-        [(PEER_FILES, LEAF, "lacks clientAuth"), (&own, CA, "CA:TRUE"), (&own, LEAF, "could be a client's")]
+        [(PEER_FILES, LEAF, "lacks clientAuth"), (&own, CA, "CA:TRUE"), (&own, LEAF, "can't tell it from a client's")]
     {
         scene.issue("caller", "ca", "/CN=peer", extensions);
         let said = refusal(scene, &format!("--initial-cluster refused=https://@5,b=https://@6 {flags}"));
@@ -361,7 +361,7 @@ fn compaction(scene: &Scene) {
     // In virtual time, `a_retention_of_revisions_keeps_that_many` sees its five minutes pass.
     assert!(
         refusal(scene, "--auto-compaction-retention 1s --auto-compaction-mode revision")
-            .contains("no number")
+            .contains("needs a number of revisions")
     );
 }
 
@@ -384,7 +384,7 @@ fn logs(scene: &Scene) {
     assert!(log("").contains("INFO"));
     let few = log("--log-level warn --log-format json");
     assert!(
-        !few.contains("INFO") && few.contains(r#""level":"WARN","message":"doesn't obey --enable-v2"#),
+        !few.contains("INFO") && few.contains(r#""level":"WARN","message":"ignoring the unsupported flag --enable-v2"#),
         "{few}"
     );
     assert!(

@@ -39,7 +39,7 @@ fn a8_replies_beyond_the_memory_quota_wait_and_watches_end_at_a_limit() {
         }
         assert!(heard.values().all(|versions| versions == "123"), "D18: {heard:?}");
         let mut more = gateway.open("watch", watches(200)).await;
-        has(&more.take(200).await[199], "too much memory");
+        has(&more.take(200).await[199], "exceed the user's memory quota");
         let list = async |_| {
             assert_eq!(gateway.ask("kv/range", json!({"key": "k", "range_end": "l"})).await["count"], "1")
         };
@@ -111,7 +111,7 @@ fn a8_rights_and_sizes_are_checked_before_a_transaction_is_looked_at() {
         has(ask(&nested(17)).await, "too many operations");
         has(
             ask(&json!({"success": vec![json!({"request_range": {"key": "own/large"}}); 128]})).await,
-            "too much memory",
+            "exceed the user's memory quota",
         );
     });
 }

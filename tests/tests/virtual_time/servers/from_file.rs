@@ -111,7 +111,7 @@ fn a_role_stops_alone_and_the_server_ends_with_the_last() {
         until("the reason", async || page(hosts.address(3), "/readyz").await.1.contains("l3 was removed"))
             .await;
         let status = rpc::status(&hosts.cluster, LearnerId(3).into(), TIMEOUT).await;
-        assert!(status.unwrap_err().to_string().contains("l3 is stopped, though its server runs"));
+        assert!(status.unwrap_err().to_string().contains("l3 is stopped, although its server is running"));
         let metrics = page(hosts.address(3), "/metrics").await.1;
         for line in
             ["synod_role_up{node=\"l3\"} 0", "synod_acceptor_open{node=\"a3\"} 1", "etcd_server_has_leader 1"]
@@ -163,7 +163,7 @@ fn a_server_that_stops_hands_the_lead_over() {
         let leader = usize::from(current_leader(&hosts.cluster).await.unwrap().0) - 1;
         servers[leader].terminate().await;
         let log = log_of(hosts.hosts[leader].address());
-        assert!(log.contains("hands over"), "{log}");
+        assert!(log.contains("handing over the leadership"), "{log}");
         until("a successor", async || current_leader(&hosts.cluster).await.is_some()).await;
     });
 }

@@ -286,7 +286,7 @@ fn s12_a_first_member_that_has_forgotten_the_others_is_no_second_cluster() {
         assert!(first.ended().await.contains("no second cluster was formed"));
         first.wipe();
         std::fs::rename(copy, first.directory()).unwrap();
-        let led = || crate::seeds::log_of(first.host.address()).matches("leads").count();
+        let led = || crate::seeds::log_of(first.host.address()).matches("became the leader").count();
         let before = led();
         first.restart("");
         assert!(first.ended().await.contains("from before its cluster has grown"));

@@ -338,7 +338,7 @@ impl World {
         if self.pool.kind != Kind::LikeEtcd {
             self.back_up().await;
             let shown = status::status(&self.file()).await.to_string();
-            assert!(shown.contains("not to \"production\""), "S13: status hides the stranger:\n{shown}");
+            assert!(shown.contains("instead of \"production\""), "S13: status hides the stranger:\n{shown}");
         }
         self.stop_stranger().await;
         self.pool.start(&self.members[&dead]);

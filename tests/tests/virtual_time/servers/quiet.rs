@@ -37,6 +37,6 @@ fn a_start_a_join_and_a_stop_log_no_warning_but_a_peer_that_stays_away_does() {
         }
         assert_eq!(all.each_ref().map(warnings).concat(), [""; 0]);
 
-        until("a warning", async || warnings(&all[0]).concat().contains("not connected")).await;
+        until("a warning", async || warnings(&all[0]).concat().contains("can't connect to a peer")).await;
     });
 }

@@ -125,7 +125,7 @@ async fn overtaken(group: &Group, own: usize) {
     group.lose(own, Loss::Corrupt);
     group.start(own);
     as_soon_as(|| {
-        member.log().split_once("replaces its lost disk").is_some_and(|(_, rest)| rest.contains(": open "))
+        member.log().split_once("replaces its lost disk").is_some_and(|(_, rest)| rest.contains("this acceptor joined the cluster"))
     })
     .await;
     group.kill(own);
@@ -146,7 +146,7 @@ async fn two_of_three(group: &Group) {
     for index in 0..2 {
         expect_refusal(group, index, "admin recover").await;
     }
-    assert!(!group.members[0].log().contains("--listen-peer-urls for that"), "its URL isn't at fault");
+    assert!(!group.members[0].log().contains("with matching --listen-peer-urls"), "its URL isn't at fault");
 }
 
 async fn sole_member(group: &Group) {
@@ -320,7 +320,7 @@ async fn no_space(group: &Group, own: usize) {
     // A sparse file makes the journal seem larger than the free space.
     fs::File::create(group.journal(own).join("large")).unwrap().set_len(15 << 40).unwrap();
     group.start(own);
-    expect_refusal(group, own, "bytes of free space").await;
+    expect_refusal(group, own, "MiB of free space").await;
 }
 
 async fn foreign_directory(group: &Group, own: usize) {
@@ -392,7 +392,7 @@ async fn with_authentication(group: &Group, own: usize) {
 async fn old_version(group: &Group, own: usize) {
     group.lose(own, Loss::Corrupt);
     group.start(own);
-    expect_refusal(group, own, "needs cluster version 6").await;
+    expect_refusal(group, own, "requires cluster version 6").await;
 }
 
 #[test]

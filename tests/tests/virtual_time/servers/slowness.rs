@@ -218,7 +218,7 @@ fn a_joiner_that_nobody_reaches_pauses_so_that_the_leader_drops_its_change() {
         // The leader accepts another change only while it has none under way.
         sleep(30 * SECOND).await;
         let log = leader(members).await.log();
-        let pauses = log.matches("the next roster is no longer requested").count();
+        let pauses = log.matches("because it is no longer requested").count();
         assert!(pauses >= 3, "the joiner blocks other changes, with {pauses} pauses:\n{log}");
     });
 }

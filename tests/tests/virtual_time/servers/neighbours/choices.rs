@@ -238,7 +238,7 @@ fn s13_a_watch_and_a_waiter_outlast_a_brief_stranger_and_name_one_that_stays() {
         let ends = timeout(BOUND, async { (watch.await.unwrap(), waiter.await.unwrap()) }).await;
         let (watched, waited) = ends.expect("S13: a client that refuses a cluster hangs");
         for error in [watched.unwrap_err().to_string(), waited.unwrap_err().to_string()] {
-            assert!(error.contains(&other) && error.contains("restart it"), "{error}");
+            assert!(error.contains(&other) && error.contains("restart the client"), "{error}");
         }
     });
 }
