@@ -24,7 +24,7 @@ fn i14_large_responses_wait_for_memory_and_their_writes_take_effect_once() {
         // These results never fit.
         let get = json!({"request_range": {"key": "k"}});
         let mut operations = vec![get.clone(); 30];
-        for words in ["exceed the user's memory quota", "has taken effect"] {
+        for words in ["too much memory", "has taken effect"] {
             let refused = gateway.ask("kv/txn", json!({"success": operations})).await["message"].to_string();
             assert!(refused.contains(words), "{refused}");
             operations.push(json!({"request_put": {"key": "small"}}));

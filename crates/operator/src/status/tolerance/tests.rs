@@ -122,7 +122,7 @@ fn the_verdict_says_why() {
             "..w--",
             "no quorum: 3 of 5 acceptors needed, 2 up; a3 isn't open: mount its disk; if the quorum's disks are lost, see `synod admin recover`",
         ),
-        ("..p--", "no quorum: 3 of 5 acceptors needed, 2 up; a3 isn't open, see `synod admin form`"),
+        ("..p--", "no quorum: 3 of 5 acceptors needed, 2 up; a3 isn't open, run `synod admin form` to finish forming the cluster"),
         ("wwwww", "not formed: 5 of 5 acceptors wait for `synod admin form`"),
     ] {
         assert_eq!(assessed(&five, acceptors, false).verdict(), expected);
