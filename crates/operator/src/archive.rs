@@ -77,33 +77,38 @@ pub enum ArchiveError {
     #[error("{0}: {1}")]
     File(PathBuf, io::Error),
     /// A file is corrupt from this byte offset on.
-    #[error("{0} is damaged, {1} bytes from its start: use another copy of it")]
+    #[error("{0} is corrupt at byte {1}; use another copy of the file")]
     Damaged(PathBuf, u64),
     /// A base can't be used.
-    #[error("{0}: {1}; without this file, the base before it is used")]
+    #[error("{0}: {1}; remove this file to use the previous base backup")]
     Base(PathBuf, ReadError),
     /// Another archiver holds the directory's lock.
-    #[error("another `synod archive` writes to this directory")]
+    #[error("another `synod archive` process is writing to this directory")]
     Locked,
     /// The directory holds the history of another cluster, or of this one before a rollback.
     #[error(
-        "this archive has another history: each cluster, also a restored or reverted one, needs a directory of its own"
+        "this archive holds another history than the cluster's\n\
+         hint: use a new directory; each cluster needs its own, and so does a cluster that was restored or \
+         rolled back"
     )]
     OtherCluster,
     /// The directory has no base backup.
-    #[error("this directory is no archive: it has no base, a .backup file that `synod archive` wrote")]
+    #[error(
+        "this directory is not an archive: it has no base backup (a .backup file written by `synod archive`)"
+    )]
     NoBase,
     /// The recovery target lies before the first base, whose position this is.
-    #[error("the archive begins at revision {}: name a later revision or time", .0.revision)]
+    #[error("the requested point is too early: the archive begins at revision {}\nhint: choose a later revision or time", .0.revision)]
     TooEarly(HistoryPosition),
     /// The recovery target lies after the last page, which ends at this position.
-    #[error("the archive ends at revision {}: name an earlier revision or time, or leave out --at for all that it has", .0.revision)]
+    #[error("the requested point is too late: the archive ends at revision {}\n\
+     hint: choose an earlier revision or time, or omit --at to use the whole archive", .0.revision)]
     TooLate(HistoryPosition),
     /// Replaying the pages doesn't reach the recovery target.
     #[error(transparent)]
     Replay(#[from] ReplayError),
     /// The shipping command has failed.
-    #[error("{0} wasn't carried, and stays: the command ended with {1}")]
+    #[error("the --carry command failed for {0} ({1}); the local file was kept")]
     Carry(PathBuf, std::process::ExitStatus),
     /// Taking a base backup has failed.
     #[error(transparent)]
@@ -212,7 +217,9 @@ async fn archive_last_changes(
     match timeout(SHUTDOWN_TIMEOUT, attempts).await {
         Ok(outcome @ (Ok(()) | Err(ArchiveError::OtherCluster))) => outcome,
         Ok(Err(_)) | Err(_) => {
-            report("the latest changes may be missing: learners keep them for the next start");
+            report(
+                "the latest changes may be missing from the archive; the learners keep them for the next run of `synod archive`",
+            );
             Ok(())
         }
     }

@@ -74,10 +74,14 @@ pub struct BackupInfo {
 #[derive(Debug, thiserror::Error)]
 pub enum BackUpError {
     /// The file exists.
-    #[error("{0} exists: nothing was done; name another file, or replace it with --force")]
+    #[error(
+        "{0} already exists; no backup was made\nhint: choose another file, or pass --force to overwrite it"
+    )]
     Exists(PathBuf),
     /// The path exists, but isn't a regular file.
-    #[error("{path} is a {kind}: nothing was done; name a file, or `-` for standard output")]
+    #[error(
+        "{path} is a {kind}; no backup was made\nhint: give the path of a regular file, or `-` for standard output"
+    )]
     NoFile {
         /// The path.
         path: PathBuf,
@@ -85,7 +89,7 @@ pub enum BackUpError {
         kind: &'static str,
     },
     /// The file can't be written.
-    #[error("{path} can't be written: {error}; no backup was made")]
+    #[error("cannot write {path}: {error}; no backup was made")]
     File {
         /// The file.
         path: PathBuf,
@@ -93,14 +97,13 @@ pub enum BackUpError {
         error: io::Error,
     },
     /// Writing to the stream failed.
-    #[error(
-        "the backup can't be written: {0}; the part that was written has no end mark, and `synod restore` refuses it"
-    )]
+    #[error("cannot write the backup: {0}. The output is incomplete, and `synod restore` will reject it")]
     Stream(io::Error),
     /// The transfer must restart, but a stream can't be rewound.
     #[error(
-        "no learner has the rest of this snapshot: the part that was written has no end mark, and `synod restore` refuses it; run this again, or name a \
-         file: a file can be written anew"
+        "the backup was interrupted, and no learner has the rest of this snapshot. The output is incomplete, \
+         and `synod restore` will reject it\n\
+         hint: run the command again, preferably with a file as output, which lets it restart the transfer"
     )]
     Cut,
     /// The cluster file belongs to another cluster.
@@ -111,21 +114,21 @@ pub enum BackUpError {
     NoLearner(String),
     /// A backup is being restored into the cluster.
     #[error(
-        "a backup is being restored into this cluster, so its state isn't complete; no backup was made; finish the restore first"
+        "no backup was made, because a backup is being restored into this cluster\nhint: finish the restore first"
     )]
     Restoring,
 }
 
 /// The advice if the learners are down, lag, or refuse this client.
-const RETRY_ADVICE: &str = "see with `synod status` which learners are up, then run this again. A learner closes the \
-    connection of one who isn't an operator: with etcd's flags, use --cluster DATA_DIR/member/cluster.toml";
+const RETRY_ADVICE: &str = "run `synod status` to see which learners are up, then try again. Learners accept this request only \
+ from operators, so in etcd mode, pass --cluster DATA_DIR/member/cluster.toml";
 /// The advice if every learner that answers has a record that it can't read.
-const UNREADABLE_ADVICE: &str = "if another learner is down, start it, and run this again. Otherwise keep all data \
-    directories, and run `synod admin recover` with an earlier backup or an archive";
+const UNREADABLE_ADVICE: &str = "if another learner is down, start it and try again. Otherwise, keep all data directories, and run \
+ `synod admin recover` with an earlier backup or an archive";
 
 fn no_learner(reason: &str, advice: &str) -> BackUpError {
     BackUpError::NoLearner(format!(
-        "no learner gives a whole snapshot ({reason}); no backup was made, and the cluster is as it was; {advice}"
+        "no backup was made, because no learner sent a complete snapshot ({reason})\nhint: {advice}"
     ))
 }
 
@@ -223,7 +226,7 @@ impl<R: FnMut(&str)> Download<R> {
                 Attempt::Lost(learner, reason) => {
                     (self.report)(&format!("the snapshot of {learner} can't be used: {reason}"));
                     target.restart()?;
-                    (self.report)("restarts the transfer with a new snapshot");
+                    (self.report)("restarting the transfer with a new snapshot");
                     self.source.avoid(learner);
                     last_reason = reason;
                 }
@@ -392,7 +395,7 @@ impl<R: FnMut(&str)> Download<R> {
             }
             (Ok(ChunkReply::NoSnapshot(_)), None) => format!("{learner} doesn't have this snapshot"),
             (Ok(ChunkReply::Chunk(_) | ChunkReply::Damaged), None) => {
-                format!("{learner} sent a damaged chunk")
+                format!("{learner} sent a corrupt chunk")
             }
             (Err(error), None) => format!("{learner}: {error}"),
         });

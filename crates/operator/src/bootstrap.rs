@@ -77,43 +77,48 @@ pub enum FormError {
     Mismatch(#[source] RpcError),
     /// Some acceptor didn't answer.
     #[error(
-        "every acceptor must answer before a cluster is formed, and these did not: {0}; nothing was changed in this step; \
-         start them, then run this again"
+        "cannot form the cluster, because these acceptors did not answer: {0}; nothing was changed in this \
+         step\n\
+         hint: start all acceptors, then try again"
     )]
     NoAnswer(String),
     /// Some acceptors are open, and others have empty disks.
     #[error(
-        "the cluster is formed already, but {0} has an empty disk: it lost its data directory, or was started with another \
-         one; nothing was changed; give it its own directory back. If the disk is lost, the cluster goes on without that acceptor \
-         while a quorum is left; let it in with its new disk by `synod admin change --replace {0}`"
+        "the cluster is already formed, but {0} has an empty disk; nothing was changed\n\
+         hint: restart the acceptor with its original data directory. If that is lost and the other \
+         acceptors still have a quorum, run `synod admin change --replace {0}`"
     )]
     LostDisk(AcceptorList),
     /// An acceptor was started with an old disk, which a newer disk has replaced.
     #[error(
-        "{0} has a disk that was replaced by another one: it lacks votes; nothing was changed; start {0} with its newer disk"
+        "{0} is running with an old disk that has been replaced and lacks votes; nothing was changed\n\
+         hint: start {0} with its newer disk"
     )]
     Replaced(AcceptorList),
     /// The acceptors are open in different clusters.
     #[error(
-        "the acceptors are open in different clusters ({0}); nothing was changed; check addresses and data directories: each \
-         acceptor must have the directory it was formed with"
+        "the acceptors belong to different clusters ({0}); nothing was changed\n\
+         hint: check the addresses, and that each acceptor uses its original data directory"
     )]
     DifferentClusters(String),
     /// An acceptor is prepared under a different formation than the open acceptors.
     #[error(
-        "the cluster is formed already, but {0} is prepared for another formation: its directory is not the one that the \
-         cluster was formed with; nothing was changed; give it its own directory back"
+        "the cluster is already formed, but the data directory of {0} comes from another formation; nothing \
+         was changed\n\
+         hint: restart the acceptor with its original data directory"
     )]
     Stranger(AcceptorList),
     /// No acceptor is open, and they are prepared under different formations.
     #[error(
-        "acceptors are prepared under different formations ({0}), so two attempts to form a cluster met; no acceptor has \
-         voted yet and nothing was changed in this step: stop the acceptors, start each with a new data directory, and run \
-         this again alone"
+        "two attempts to form the cluster have collided ({0}); no acceptor has voted yet, and nothing was \
+         changed in this step\n\
+         hint: restart each acceptor with a new data directory, then form the cluster from one place only"
     )]
     Mixed(String),
     /// An acceptor refused.
-    #[error("{acceptor} refused the step: {why}; run this again to see how far the formation is")]
+    #[error(
+        "{acceptor} refused a step of forming the cluster: {why}\nhint: run the command again to see how far the formation got"
+    )]
     Refused {
         /// The acceptor that refused.
         acceptor: AcceptorId,
@@ -122,7 +127,8 @@ pub enum FormError {
     },
     /// The acceptors' states kept changing.
     #[error(
-        "the acceptors' states keep changing: is somebody else forming the cluster? Run this again alone"
+        "cannot form the cluster, because the acceptors' states keep changing\n\
+         hint: make sure that nobody else is forming the cluster, then try again"
     )]
     Unsettled,
 }
@@ -302,7 +308,7 @@ async fn form_on_disks(
     let acceptors = cluster.acceptors.keys().copied().map(NodeId::from);
     wait_until_listening(cluster, acceptors, timeout, |id| {
         if let NodeId::Acceptor(id) = id {
-            report(id, "doesn't listen yet: waits for it");
+            report(id, "not listening yet; waiting for it");
         }
     })
     .await;
@@ -357,7 +363,7 @@ async fn set_version(
     wanted: ClusterVersion,
     report: &mut impl FnMut(AcceptorId, &str),
 ) -> Result<(), FormError> {
-    const OLDER: &str = "runs an older release: the cluster begins at that release's cluster version";
+    const OLDER: &str = "runs an older release, so the cluster will start at that release's cluster version";
     let poller = cluster.poller(cluster.acceptors.keys().copied(), RPC_TIMEOUT);
     let ask = |mut connection: Connection| async { Ok((connection.versions().await?, connection)) };
 

@@ -47,7 +47,7 @@ const AUTHORITY_VALIDITY: Duration = Duration::from_secs(3_650 * DAY.as_secs());
 #[derive(Debug, thiserror::Error)]
 pub enum CertificatesError {
     /// A file can't be read or written.
-    #[error("{}: {error}; no certificate was replaced by a broken one; run the command again once that is mended", path.display())]
+    #[error("cannot access {}: {error}; no existing certificate was damaged", path.display())]
     File {
         /// The file.
         path: PathBuf,
@@ -56,20 +56,22 @@ pub enum CertificatesError {
     },
     /// No certificate can have the user's name.
     #[error(
-        "no certificate can be made for the user {0:?}: only lower-case letters, digits, inner hyphens and dots can stand in one; such a user can log \
-         in at a gateway with a password"
+        "cannot create a certificate for the user {0:?}: the name may contain only lower-case letters, \
+         digits, inner hyphens and dots\n\
+         hint: this user can log in at a gateway with a password instead"
     )]
     User(String),
     /// No certificate can have this name.
     #[error(
-        "no certificate can have the name {0:?}; nothing was made; the cluster's `name` and the hosts of `gateways` must consist of \
-         letters, digits and hyphens, at most 63, with no hyphen at either end"
+        "{0:?} is not a valid name for a certificate; nothing was created\n\
+         hint: the cluster's `name` and the hosts in `gateways` must consist of at most 63 letters, digits \
+         and hyphens, with no hyphen at either end"
     )]
     Name(String),
     /// The cluster's authority isn't in this directory.
     #[error(
-        "the cluster's authority isn't in {}: {why}; nothing was made; name the directory in which `synod admin certificates` made \
-         the cluster's ca.key and ca.pem", directory.display()
+        "the cluster's certificate authority isn't in {}: {why}; nothing was created\n\
+         hint: use the directory in which `synod admin certificates` created ca.key and ca.pem", directory.display()
     )]
     NoAuthority {
         /// The directory.
@@ -78,7 +80,9 @@ pub enum CertificatesError {
         why: String,
     },
     /// The authority's key can't be used.
-    #[error("cannot make a certificate for {name}: {error}; is ca.key the key that this command made?")]
+    #[error(
+        "cannot create a certificate for {name}: {error}\nhint: check that ca.key was created by `synod admin certificates`"
+    )]
     Refused {
         /// The name in the certificate.
         name: String,
@@ -202,7 +206,7 @@ pub fn make_for_user(
     if let Protection::Tls(in_use) = &cluster.protection
         && inspect::share_no_ca(&in_use.join(CA_FILE), &directory.join(CA_FILE))
     {
-        return refuse(format!("the cluster trusts another one, in {}", in_use.display()));
+        return refuse(format!("the cluster trusts a different CA, in {}", in_use.display()));
     }
     let own = directory.join(user);
     make_one(directory, &own.join(CLIENT), &[name], now, &authority(directory, now)?)?;
@@ -294,7 +298,7 @@ fn make_one(
     }
     verdict.map_err(|why| CertificatesError::NoAuthority {
         directory: directory.into(),
-        why: format!("what its ca.key signs would be refused ({why})"),
+        why: format!("certificates signed with this ca.key would be rejected ({why})"),
     })?;
     if copy != trusted {
         make_directory(path.parent().unwrap_or(directory))?;

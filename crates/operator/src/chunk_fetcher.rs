@@ -109,7 +109,10 @@ impl ChunkFetcher {
     async fn connect(&self, cluster: &ScopedCluster, learner: LearnerId) -> Result<Pipeline, RpcError> {
         let connection = cluster.connect(learner.into(), self.timeout).await?;
         if self.cluster_id.is_some() && connection.cluster() != self.cluster_id {
-            return Err(LinkError::from(io::Error::other("it isn't known to belong to this cluster")).into());
+            return Err(LinkError::from(io::Error::other(
+                "the learner has not confirmed that it belongs to this cluster",
+            ))
+            .into());
         }
         Ok(Pipeline::new(connection, cluster, self.timeout))
     }

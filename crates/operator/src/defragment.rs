@@ -25,7 +25,9 @@ const RUNNING_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum DefragmentError {
     /// This learner has too little free disk space to defragment.
     #[error(
-        "no space to defragment: learner {0} needs room for a copy of its live data and a reserve, up to 2.5 times that data; nothing is lost; free space in its data directory; its host has logged how much"
+        "no space to defragment learner {0}, which needs free space of up to 2.5 times its live data; no \
+         data was lost\n\
+         hint: free up space in its data directory; its log says how much is needed"
     )]
     NoRoom(LearnerId),
     /// This learner has a corrupt file, which the defragmentation might have to read.
@@ -33,14 +35,19 @@ pub enum DefragmentError {
     Corrupt(LearnerId, String),
     /// This learner hasn't begun, because it lags or suspects that its state has diverged.
     #[error(
-        "learner {0} was not defragmented, because it lags or its state is in doubt; ask again once `synod status` shows that it serves"
+        "learner {0} was not defragmented, because it is lagging or its state may have diverged\n\
+         hint: try again when `synod status` shows that it is serving"
     )]
     Behind(LearnerId),
     /// This learner stopped answering during its defragmentation.
-    #[error("learner {0} stopped answering before it was defragmented ({1}); see its log, and ask again")]
+    #[error(
+        "learner {0} stopped answering during defragmentation ({1})\nhint: check its log, then try again"
+    )]
     Interrupted(LearnerId, RpcError),
     /// All learners are down.
-    #[error("nothing was defragmented, because no learner answers; see `synod status`")]
+    #[error(
+        "nothing was defragmented, because no learner answers\nhint: run `synod status` to see which processes are down"
+    )]
     NoLearner,
 }
 
@@ -63,7 +70,12 @@ pub async fn defragment(cluster: &ScopedCluster, slot: Slot) -> Result<(), Defra
             Ok(Outcome::Behind) => return Err(DefragmentError::Behind(learner)),
             Ok(Outcome::Interrupted(error)) => return Err(DefragmentError::Interrupted(learner, error)),
             Err(error) => {
-                warn!(%error, "{learner} is down, and may not be defragmented; ask again once it serves")
+                warn!(
+                    %error,
+                    %learner,
+                    hint = "try again when the learner is up",
+                    "a learner is down and may not have been defragmented"
+                )
             }
         }
     }

@@ -52,21 +52,24 @@ struct KeyComparison {
 #[non_exhaustive]
 pub enum DivergenceError {
     /// The learner isn't a member of the cluster.
-    #[error("{0} is no learner of this cluster; nothing was changed; `synod admin members` lists them")]
+    #[error(
+        "{0} is not a learner of this cluster; nothing was changed\nhint: `synod admin members` lists the learners"
+    )]
     NoMember(LearnerId),
     /// A learner that is needed doesn't answer.
-    #[error("{0} doesn't answer: {1}; start it, and run this again")]
+    #[error("{0} doesn't answer: {1}\nhint: start it, then run this command again")]
     NoAnswer(LearnerId, String),
     /// The learner hasn't applied the slot at which the states differ.
     #[error(
-        "{0} hasn't applied slot {1}, at which the states differ, so it can't be declared right; nothing was changed; if it \
-         is catching up, run this again"
+        "cannot trust {0}, because it hasn't applied slot {1}, where the states differ; nothing was changed\n\
+         hint: if it is catching up, run this command again later"
     )]
     Behind(LearnerId, Slot),
     /// This learner still serves a different state, because it hasn't accepted the operator's
     /// decision.
     #[error(
-        "{0} serves another state, and hasn't taken the decision: {1}; the named learner still serves no client"
+        "{0} is still serving a different state, and did not accept the decision: {1}. The learner named in \
+         --trust still serves no clients"
     )]
     StillServing(LearnerId, String),
     /// No learner suspects divergence, so there is nothing to decide.
@@ -158,7 +161,7 @@ async fn query(mut connection: Connection, request: &Control) -> Result<Option<L
 fn require_report(reply: Result<Option<Learner>, RpcError>) -> Result<Learner, String> {
     reply
         .map_err(|error| error.to_string())?
-        .ok_or_else(|| "it runs an older release, which can't be asked".into())
+        .ok_or_else(|| "it runs an older release that doesn't support this request".into())
 }
 
 /// The request for one page of key digests.

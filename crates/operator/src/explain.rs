@@ -88,12 +88,13 @@ pub enum Step {
 #[derive(Debug, thiserror::Error)]
 pub enum ExplainError {
     /// No process replied. This holds the last error.
-    #[error("no process answered; is the cluster up? see `synod status`")]
+    #[error("no process of the cluster answered")]
     Silent(#[source] RpcError),
     /// No process that replied still has events of the slot.
     #[error(
-        "no process remembers slot {0}: each keeps only its latest work, under load that of a few seconds. Take a newer slot \
-         (`synod status` shows the latest), or use `synod put --explain`"
+        "no process remembers slot {0}: processes keep only recent events, which under load cover a few \
+         seconds\n\
+         hint: choose a newer slot (`synod status` shows the latest), or use `synod put --explain`"
     )]
     Forgotten(Slot),
 }

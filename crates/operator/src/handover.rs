@@ -19,27 +19,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[non_exhaustive]
 pub enum MoveError {
     /// The cluster has no such proposer.
-    #[error("there is no proposer {0}; nothing was changed; `synod admin members` lists the members")]
+    #[error("there is no proposer {0}; nothing was changed\nhint: `synod admin members` lists the members")]
     NoMember(ProposerId),
     /// The cluster has only one proposer.
     #[error(
-        "{0} is the only proposer; nothing was changed; add another with `synod admin change --add` (with etcd's flags, `etcdctl member add`)"
+        "cannot transfer leadership, because {0} is the only proposer\n\
+         hint: add another with `synod admin change --add`, or with `etcdctl member add` in etcd mode"
     )]
     Alone(ProposerId),
     /// No proposer has reported that it is the leader.
-    #[error("no proposer has led for {0:?}; see `synod status`")]
+    #[error(
+        "the cluster has had no leader for {0:?}\nhint: run `synod status` to see which processes are down"
+    )]
     NoLeader(Duration),
     /// The leader's release doesn't support handovers.
     #[error(
-        "{0} leads with a release that can't hand over; nothing was changed; stop it, and another is elected"
+        "the leader {0} runs a release that cannot transfer leadership; nothing was changed\n\
+         hint: stop {0}, so that another proposer is elected"
     )]
     OlderRelease(ProposerId),
     /// The leader hasn't handed over, for this reason.
-    #[error("{0} still leads: {1}; see `synod status`")]
+    #[error("{0} is still the leader: {1}\nhint: run `synod status` to check the proposers")]
     Kept(ProposerId, &'static str),
     /// Acceptors receive heartbeats from this leader, but it doesn't answer this host.
     #[error(
-        "{0} leads, but doesn't answer this host; nothing was changed; run this on a host that reaches {0}, or stop {0}"
+        "the leader {0} is not reachable from this host; nothing was changed\n\
+         hint: run this command on a host that can reach {0}, or stop {0}"
     )]
     OutOfReach(ProposerId),
 }
@@ -113,10 +118,11 @@ pub async fn move_leader(
             });
             let why = match reply.await {
                 Ok(MoveReply::NoSuccessor) => {
-                    "no successor is ready; it must run this release, reach a quorum of acceptors and a learner, and have no greater handicap than the leader"
+                    "no successor is ready (a successor must run this release, reach a quorum of acceptors and a \
+                     learner, and have no greater handicap than the leader)"
                 }
-                Ok(MoveReply::Busy) => "a reconfiguration or another handover is under way",
-                _ => "it hasn't handed over in time",
+                Ok(MoveReply::Busy) => "a membership change or another handover is in progress",
+                _ => "the handover timed out",
             };
             failure = MoveError::Kept(leader, why);
         } else if is_last_poll {

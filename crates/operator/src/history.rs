@@ -26,7 +26,7 @@ const SLOT_TIME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// No learner provided the requested history.
 #[derive(Debug, thiserror::Error)]
-#[error("no learner provides its history ({0})")]
+#[error("cannot read the history from any learner ({0})")]
 pub struct HistoryUnavailable(String);
 
 /// Each learner's reply to a request that no learner could serve.
@@ -42,7 +42,7 @@ impl HistoryUnavailable {
             (_, Some(obstacle)) => format!("{learner}: {obstacle}"),
             (Ok(_), None) => format!("{learner} can't provide it at the moment"),
             (Err(error @ (RpcError::Silent(_) | RpcError::Closed)), None) => {
-                format!("{learner}: {error}, and may run a release without this request")
+                format!("{learner}: {error} (its release may not support this request)")
             }
             (Err(error), None) => format!("{learner}: {error}"),
         });

@@ -44,8 +44,9 @@ pub enum ReconfigurationError {
     Edit(#[from] EditError),
     /// No process reports the roster.
     #[error(
-        "no process of the cluster file reports the members: is the cluster up and formed? Nothing was changed; if all of them have \
-         moved, put one living address into the file"
+        "cannot get the member list from any process in the cluster file; nothing was changed\n\
+         hint: check that the cluster is running and formed. If all members have moved, put one current \
+         address into the cluster file"
     )]
     Unknown,
     /// The cluster file or the certificate doesn't match the running cluster.
@@ -54,17 +55,20 @@ pub enum ReconfigurationError {
     /// A new address is on another host, but a cluster without TLS connects only to loopback
     /// addresses.
     #[error(
-        "{0} is on another host, and this cluster has no `tls`, so it would be cut off; nothing was changed"
+        "{0} is on another host, which would be unreachable because this cluster has no `tls` setting; nothing was changed"
     )]
     OtherHost(String),
     /// The reconfiguration has stopped making progress.
     #[error(
-        "no progress for {0:?} ({1}); the change may still take effect: run this again, or see `synod admin members`"
+        "the membership change made no progress for {0:?} ({1}), but may still take effect\n\
+         hint: check with `synod admin members`, or run this command again"
     )]
     Stuck(Duration, String),
     /// The next roster tolerates fewer failures than the current one.
     #[error(
-        "then only {heir} acceptors may fail, and now {now} may; nothing was changed; if you want that, say so with --survive {heir}"
+        "this change would reduce the number of acceptors that may fail from {now} to {heir}; nothing was \
+         changed\n\
+         hint: to accept that, add --survive {heir}"
     )]
     Fewer {
         /// The number of acceptor failures that the current roster tolerates.
@@ -74,7 +78,8 @@ pub enum ReconfigurationError {
     },
     /// A new acceptor doesn't answer.
     #[error(
-        "{acceptor} doesn't answer at {address} ({error}); nothing was changed; start it there, with an empty data directory"
+        "{acceptor} doesn't answer at {address} ({error}); nothing was changed\n\
+         hint: start it at that address with an empty data directory"
     )]
     NoAnswer {
         /// The new acceptor.
@@ -85,7 +90,7 @@ pub enum ReconfigurationError {
         error: RpcError,
     },
     /// A new acceptor has old data.
-    #[error("{acceptor} can't join: {why}; nothing was changed; start it with an empty data directory")]
+    #[error("{acceptor} can't join: {why}; nothing was changed\nhint: start it with an empty data directory")]
     NotEmpty {
         /// The new acceptor.
         acceptor: AcceptorId,
@@ -95,12 +100,13 @@ pub enum ReconfigurationError {
     /// Some acceptors don't answer or are far behind. The fields are a description, and the
     /// acceptors' names.
     #[error(
-        "{0}, so the members are as before; start them, or go on without waiting for them: --without {1}"
+        "{0}, so the membership was not changed\nhint: start those acceptors, or add --without {1} to continue without them"
     )]
     Waits(String, String),
     /// Another reconfiguration is in progress, to the roster with this number.
     #[error(
-        "another reconfiguration is in progress, to members number {0}; run this again when it is done (`synod admin members`)"
+        "another membership change, to version {0}, is in progress\n\
+         hint: run this command again when `synod admin members` shows that it is done"
     )]
     Other(u64),
     /// The leader refused, or a new member runs a release that is too old.
@@ -113,8 +119,9 @@ pub enum ReconfigurationError {
     },
     /// No proposer led within the timeout.
     #[error(
-        "no proposer has led for {0:?}, and only a leader changes members ({1}); run this again once the cluster has a leader; if too many acceptors have lost their disks for \
-         that, `synod admin recover` makes a new cluster from the survivors: see the runbook \"Quorum is lost for good\" in runbooks.md"
+        "the cluster has had no leader for {0:?}, and only a leader changes members ({1})\n\
+         hint: try again when the cluster has a leader. If a quorum of acceptors is permanently lost, use \
+         `synod admin recover`, as described under \"Quorum is lost for good\" in runbooks.md"
     )]
     NoLeader(Duration, String),
 }

@@ -27,7 +27,7 @@ const GRACE: Duration = Duration::from_millis(500);
 #[non_exhaustive]
 pub enum PlaceError {
     /// The cluster has no such member.
-    #[error("there is no member {0}; nothing was changed; `synod admin members` lists them")]
+    #[error("there is no member {0}; nothing was changed\nhint: `synod admin members` lists the members")]
     NoMember(NodeId),
     /// A priority was given for an acceptor or a learner.
     #[error("{0} can't have a priority, since only proposers lead; nothing was changed")]
@@ -35,12 +35,15 @@ pub enum PlaceError {
     /// Too few acceptors have reported their edits. The fields are the number needed, and the
     /// number that answered.
     #[error(
-        "{0} acceptors with this release must answer, and {1} do; nothing was changed; see `synod status`"
+        "this change needs {0} acceptors that run this release, but only {1} answered; nothing was changed\n\
+         hint: run `synod status` to see which are down or run an older release"
     )]
     NoQuorum(usize, usize),
     /// Too few acceptors have recorded the change. The fields are the number needed, and the number
     /// that recorded it.
-    #[error("{0} acceptors must record the change, and {1} have; it may still take effect; run this again")]
+    #[error(
+        "only {1} of the required {0} acceptors recorded the change, which may still take effect\nhint: run this command again"
+    )]
     Unfinished(usize, usize),
 }
 
@@ -101,7 +104,7 @@ impl Display for SiteTolerance {
         self.needs.iter().try_for_each(|(site, why)| write!(f, "; not {site}: {why}"))?;
         match self.unplaced.as_slice() {
             [] => Ok(()),
-            unplaced => write!(f, "; not counted, for want of a site: {}", unplaced.join(", ")),
+            unplaced => write!(f, "; not counted, because they have no site: {}", unplaced.join(", ")),
         }
     }
 }

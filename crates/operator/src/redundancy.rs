@@ -21,7 +21,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The new roster is in effect, but the cluster doesn't have its full fault tolerance yet, for this
 /// reason.
 #[derive(Debug, thiserror::Error)]
-#[error("the new members are in force, but {0}; see `synod status`, and run this again to wait on")]
+#[error(
+    "the new membership is in effect, but redundancy is not restored yet: {0}\n\
+ hint: check `synod status`, and run this command again to keep waiting"
+)]
 pub struct NotRedundant(String);
 
 /// Waits until the `newcomers` have caught up, and until the cluster can tolerate a failure. The
@@ -93,14 +96,14 @@ fn obstacle(
     goal: Option<u64>,
 ) -> Option<Obstacle> {
     let missing = |awaited, text: String| Some(Obstacle { awaited, slot: 0, text });
-    let Some(goal) = goal else { return missing(Awaited::Leader, "no proposer leads".into()) };
+    let Some(goal) = goal else { return missing(Awaited::Leader, "the cluster has no leader".into()) };
 
     for process in &status.processes {
         let Some(&node) = newcomers.iter().find(|node| node.to_string() == process.id) else { continue };
         return match &process.state {
             None => missing(Awaited::Answer(node), format!("{node} doesn't answer")),
             Some(State::Learner { transfer: Some(transfer), .. }) => {
-                missing(Awaited::Snapshot(node), format!("{node} fetches a snapshot: {transfer}"))
+                missing(Awaited::Snapshot(node), format!("{node} is fetching a snapshot: {transfer}"))
             }
             Some(State::Learner { applied: slot, .. } | State::Acceptor { held: slot, .. })
                 if *slot < goal =>
@@ -109,17 +112,17 @@ fn obstacle(
                 Some(Obstacle { awaited: Awaited::Slots(node), slot: *slot, text })
             }
             Some(State::Learner { .. }) if !status.learners.holders.contains(&process.id) => {
-                missing(Awaited::Checkpoint(node), format!("{node} has no sound checkpoint yet"))
+                missing(Awaited::Checkpoint(node), format!("{node} has no intact checkpoint yet"))
             }
             Some(_) => continue,
         };
     }
 
     if status.acceptors.more_failures == 0 && cluster.quorums.failures_survived() > 0 {
-        return missing(Awaited::SpareAcceptor, "no acceptor may fail yet".into());
+        return missing(Awaited::SpareAcceptor, "the cluster cannot tolerate an acceptor failure yet".into());
     }
     if status.learners.more_failures == 0 && cluster.learners.len() > 1 {
-        return missing(Awaited::SpareLearner, "no learner may fail yet".into());
+        return missing(Awaited::SpareLearner, "the cluster cannot tolerate a learner failure yet".into());
     }
     None
 }

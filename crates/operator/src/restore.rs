@@ -64,19 +64,23 @@ pub enum RestoreError {
     },
     /// The input can't be read twice.
     #[error(
-        "a backup is checked before it is restored, so it is read twice, and a pipe can't be ({0}); nothing was sent to the \
-         cluster; put it into a file first"
+        "cannot restore from a pipe, because the backup must be read twice ({0}); nothing was sent to the \
+         cluster\n\
+         hint: save the backup to a file first"
     )]
     Pipe(std::io::Error),
     /// The file has changed since it was checked.
     #[error(
-        "the file changed while it was being restored ({0}); the cluster takes no writes: form a new cluster and restore a sound copy into that"
+        "the file changed while it was being restored ({0}), and the cluster accepts no writes\n\
+         hint: form a new cluster, and restore an intact copy into it"
     )]
     Changed(String),
     /// A key or value is too long for this cluster.
     #[error(
-        "the backup has a {what} of {found} bytes, and this cluster's limit is {limit}; nothing was sent to it; form a cluster with higher \
-         [limits] and restore it into that; for values, `synod admin limit --value-bytes` does too, from cluster version 6 on"
+        "the backup has a {what} of {found} bytes, but this cluster's limit is {limit} bytes; nothing was \
+         sent to the cluster\n\
+         hint: restore into a cluster formed with higher [limits]. From cluster version 6 on, `synod admin \
+         limit --value-bytes` can also raise the limit for values"
     )]
     TooLong {
         /// `key` or `value`.
@@ -87,21 +91,23 @@ pub enum RestoreError {
         limit: u64,
     },
     /// The cluster refuses a call.
-    #[error("the cluster refuses it: {0}")]
+    #[error("the cluster refused the restore: {0}")]
     Refused(Refusal),
     /// The cluster file belongs to another cluster.
     #[error("{0}")]
     Mismatch(#[source] CallError),
     /// The cluster skips the calls that restore leases.
     #[error(
-        "leases can be restored only once all proposers and learners are of this release, and each learner has been up; \
-         run this again then, or add --without-leases"
+        "leases can be restored only when all proposers and learners run this release, and each learner has \
+         been started\n\
+         hint: upgrade or start them and run this command again, or add --without-leases"
     )]
     EarlierRelease,
     /// The cluster doesn't answer.
     #[error(
-        "no call was answered for {STALL_TIMEOUT:?}; until a restore has ended, the cluster serves no client; see with `synod status` what is missing, \
-         then run this again with the same file: it goes on"
+        "the restore stopped, because no request was answered for {STALL_TIMEOUT:?}. The cluster serves no \
+         clients until the restore is finished. Check `synod status`, then resume by running this command \
+         again with the same file"
     )]
     NoAnswer(#[source] CallError),
 }
@@ -118,24 +124,27 @@ pub enum LoadError {
     Form(#[from] FormError),
     /// No acceptor is open, but these learners have the state of an earlier cluster.
     #[error(
-        "no acceptor belongs to a cluster, but an earlier cluster's data is still at {0}, and may be newer than the backup; nothing \
-         was changed; `synod admin recover` can use that data. To give it up, restart them with empty data directories"
+        "an earlier cluster's data is still at {0}, and may be newer than the backup; nothing was changed\n\
+         hint: use that data with `synod admin recover`, or discard it by restarting those learners with \
+         empty data directories"
     )]
     OldLearners(String),
     /// The cluster was loaded from this backup, and has gone on to this revision.
     #[error(
-        "this cluster was restored from this backup already, and has been written to since (it is at revision {0}); nothing was changed, \
-         and nothing was rolled back: to return to the backup, restore it into a new cluster"
+        "this cluster was already restored from this backup, and has been written to since (it is at \
+         revision {0}); nothing was rolled back\n\
+         hint: to return to the backup, restore it into a new cluster"
     )]
     WrittenSince(Revision),
     /// The cluster was loaded from this backup, but has skipped fewer revisions.
     #[error(
-        "this cluster was restored from this backup already, but at revision {0}, so it hasn't skipped as many revisions as it should \
-         now; nothing was changed; to skip them, restore the backup into a new cluster"
+        "this cluster was already restored from this backup, but with a smaller revision bump (at revision \
+         {0}); nothing was changed\n\
+         hint: to apply the larger bump, restore the backup into a new cluster"
     )]
     SmallerSkip(Revision),
     /// Another backup is being restored.
-    #[error("another backup is being restored into this cluster; nothing was changed; {}; or use another new cluster", how_to_finish(Some(*.0)))]
+    #[error("another backup is being restored into this cluster; nothing was changed\nhint: {}; or restore into another new cluster", how_to_finish(Some(*.0)))]
     OtherLineage(Lineage),
 }
 
@@ -271,7 +280,7 @@ pub async fn load_reporting(
     report.line(
         Level::Info,
         &format!(
-            "the file is sound: {} keys, revision {}, which etcd's clients see as {}",
+            "the file is intact: {} keys, revision {}, which etcd's clients see as {}",
             summary.keys,
             summary.revision,
             summary.revision.next()
@@ -303,7 +312,8 @@ pub async fn load_reporting(
                 if origin.is_rescued && !options.is_recovery {
                     report.line(
                         Level::Warning,
-                        "this file's .report isn't beside it, or is damaged or of a newer release, so members that an earlier recovery has dropped won't stop by themselves",
+                        "this backup's .report file is missing, corrupt or from a newer release, so members that an earlier \
+                         recovery has dropped won't stop automatically",
                     );
                 }
                 &options.predecessors
@@ -353,7 +363,7 @@ pub async fn load_reporting(
     };
     pipeline::send(client, backup, next_chunk, &mut progress).await?;
     if reader.finish().map_err(changed)? != verified {
-        return Err(RestoreError::Changed("it isn't the file that was checked".into()).into());
+        return Err(RestoreError::Changed("its contents differ from those that were verified".into()).into());
     }
 
     if rights != Rights::default() {
@@ -377,7 +387,8 @@ pub async fn load_reporting(
     let (keys, bytes) = progress.restored();
     if let Some(limit) = total_bytes.filter(|limit| bytes > *limit) {
         progress.report(&format!(
-            "the keys take {bytes} bytes, and the restored size limit is {limit}: puts are refused until `synod admin limit` raises it"
+            "the keys take {bytes} bytes, but the restored storage quota is {limit} bytes, so puts are refused \
+             until you raise it with `synod admin limit`"
         ));
     }
     if without_leases {
@@ -387,11 +398,14 @@ pub async fn load_reporting(
             leases.len()
         ));
     } else if !leases.is_empty() {
-        progress.report(&format!("{} leases begin anew with their whole time", leases.len()));
+        progress.report(&format!("{} leases were restored with their full TTL", leases.len()));
     }
     if lineage.skip > skipped_revisions && !options.is_recovery {
-        let why =
-            if lineage.is_recovery { "as a recovery does" } else { "as the restore was told when it began" };
+        let why = if lineage.is_recovery {
+            "as a recovery does"
+        } else {
+            "as requested when this restore was first started"
+        };
         progress.report(&format!("skipped {} revisions, {why}", lineage.skip));
     }
 

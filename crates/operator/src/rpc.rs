@@ -37,7 +37,7 @@ const CONTROL_TRACE_PROTOCOL: u32 = 16;
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
     /// The process has another cluster file.
-    #[error("the cluster file doesn't match the running cluster: nothing was done; {0}")]
+    #[error("the cluster file doesn't match the running cluster, so nothing was done: {0}")]
     Mismatch(HandshakeRefusal),
     /// The connection could not be made, or broke.
     #[error(transparent)]
@@ -473,6 +473,6 @@ impl Connection {
 
 /// Logs and drops a reply to another request.
 pub(crate) fn ignore_unrelated<A>(other: &ToClient) -> Option<A> {
-    tracing::debug!(?other, "ignores a reply to another request");
+    tracing::debug!(?other, "ignoring a reply to another request");
     None
 }

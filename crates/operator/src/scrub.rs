@@ -26,7 +26,7 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The given process isn't an acceptor or a learner of the cluster, so it has no files to scrub.
 #[derive(Debug, thiserror::Error)]
-#[error("{0} isn't an acceptor or learner of this cluster; nothing was done; `synod status` lists them")]
+#[error("{0} isn't an acceptor or learner of this cluster\nhint: `synod status` lists the members")]
 pub struct NothingToScrub(NodeId);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -273,7 +273,7 @@ impl Source {
     pub(crate) fn obstacle(&self, learner: LearnerId) -> Option<&str> {
         self.fetcher.notice(learner).map(|notice| notice.reason.as_str()).or(
             match self.statuses.get(&learner) {
-                Some(Some(status)) if status.in_doubt => Some("its state is in doubt"),
+                Some(Some(status)) if status.in_doubt => Some("its state may have diverged"),
                 Some(Some(status)) if status.transfer.is_some() => Some("it is fetching a peer's snapshot"),
                 Some(_) | None => None,
             },

@@ -77,7 +77,7 @@ pub fn unescape(text: &str) -> Result<Vec<u8>, EscapeError> {
         bytes.extend(plain.bytes());
         rest = unescape_one(escape, &mut bytes).ok_or_else(|| {
             let advice = "write \\\\ for a backslash, and \\xNN for any byte";
-            EscapeError(format!("`{}` has a backslash that begins nothing known: {advice}", excerpt(text)))
+            EscapeError(format!("`{}` contains an invalid escape sequence; {advice}", excerpt(text)))
         })?;
     }
     bytes.extend(rest.bytes());

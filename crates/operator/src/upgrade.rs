@@ -31,17 +31,18 @@ pub enum UpgradeError {
     /// These members can't take part, for example because they don't answer, run an older release,
     /// or have a full disk.
     #[error(
-        "the upgrade needs every member, and waits for {0}; nothing was changed; run this release on each of them, or \
-         remove those that are gone with `synod admin change --remove` (with etcd's flags, `etcdctl member remove`), then run this again"
+        "cannot upgrade, because these members are not ready: {0}; nothing was changed\n\
+         hint: start this release on each of them, or remove those that are gone with `synod admin change \
+         --remove` (in etcd mode, `etcdctl member remove`), then run this command again"
     )]
     Blocked(String),
     /// A test write before the upgrade has failed.
-    #[error("the cluster takes no write: {0}; the cluster version wasn't changed; see `synod status`")]
+    #[error("the cluster version was not changed, because a test write failed: {0}")]
     Unavailable(CallError),
     /// The upgrade may have begun, and hasn't finished.
     #[error(
-        "the upgrade may have begun, and isn't finished: {0}; no data is at risk; don't start an older release, and run \
-         this again"
+        "the upgrade may have started, but did not finish: {0}; no data is at risk\n\
+         hint: run this command again, and don't start an older release"
     )]
     Unfinished(String),
 }
@@ -68,9 +69,7 @@ pub async fn upgrade(
         members.retain(|node| {
             let answers = versions.releases.contains_key(&node.to_string());
             if !answers {
-                report(&format!(
-                    "{node} doesn't answer; if it lacks the version, it learns it when it is back"
-                ));
+                report(&format!("{node} doesn't answer; it will learn the cluster version when it is back"));
             }
             answers
         });
@@ -83,7 +82,7 @@ pub async fn upgrade(
         // upgrade, because at higher versions the outcome of commands depends on them.
         client.txn(Txn::new()).await.map_err(UpgradeError::Unavailable)?;
         fence(cluster, version).await?;
-        report("the acceptors refuse older releases");
+        report("the acceptors now refuse older releases");
     }
 
     let confirmed = confirm(&client, version, timeout).await;
@@ -104,7 +103,9 @@ async fn fence(cluster: &ScopedCluster, version: ClusterVersion) -> Result<(), U
     };
     let answers = cluster.poller(cluster.acceptors.keys().copied(), STATUS_TIMEOUT).once(raise).await;
     let answer = answers.into_iter().map(|(_, answer)| answer).reduce(Result::or).unwrap_or(Ok(()));
-    answer.map_err(|error| UpgradeError::Unfinished(format!("no acceptor has taken the version ({error})")))
+    answer.map_err(|error| {
+        UpgradeError::Unfinished(format!("no acceptor has recorded the new version ({error})"))
+    })
 }
 
 /// Sends a command that succeeds only in a slot of the new version. The command is retried, because
@@ -140,7 +141,7 @@ async fn wait_until_durable(
     poller.until_each(POLL_INTERVAL, deadline, is_durable).await.map_err(|pending| {
         let names = pending.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
         UpgradeError::Unfinished(format!(
-            "cluster version {version} is in force, but isn't yet on the disks of {names}"
+            "cluster version {version} is in effect, but isn't yet on the disks of {names}"
         ))
     })
 }

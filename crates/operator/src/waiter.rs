@@ -34,7 +34,7 @@ impl Waiter {
     /// Records that a step has succeeded. If the wait was reported, also reports that it is over.
     pub(crate) fn on_progress(&mut self, mut report: impl FnMut(&str)) {
         if std::mem::replace(self, Waiter::new()).reported.is_some() {
-            report("it works again");
+            report("the retry succeeded; continuing");
         }
     }
 
@@ -62,7 +62,7 @@ impl Waiter {
             Some((last, at)) => last != reason && at.elapsed() >= REPORT_INTERVAL,
         };
         if is_due {
-            report(&format!("waits, and tries again: {reason}"));
+            report(&format!("waiting to retry: {reason}"));
             self.reported = Some((reason.into(), Instant::now()));
         }
     }

@@ -32,15 +32,15 @@ use crate::source::Source;
 /// The evidence that the cluster's history differs from the archive's.
 #[derive(Debug, thiserror::Error)]
 enum Difference {
-    #[error("its log ends at slot {0}, before the archive's end")]
+    #[error("the cluster's log ends at slot {0}, before the end of the archive")]
     Shorter(Slot),
-    #[error("it has revision {0} where the archive ends")]
+    #[error("the cluster was at revision {0} in the archive's last slot")]
     Revision(Revision),
-    #[error("it has other changes in slot {0}")]
+    #[error("the cluster and the archive have different changes in slot {0}")]
     Entry(Slot),
-    #[error("it had other keys or values where the archive ends")]
+    #[error("the cluster had different keys or values in the archive's last slot")]
     Keys,
-    #[error("it had other leases, users or roles where the archive ends")]
+    #[error("the cluster had different leases, users or roles in the archive's last slot")]
     LeasesOrRights,
 }
 

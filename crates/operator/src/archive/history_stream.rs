@@ -208,7 +208,7 @@ impl<'a> HistoryStream<'a> {
         if !self.has_reported_start {
             self.has_reported_start = true;
             (archiver.report)(&format!(
-                "archiving: has all up to revision {}, and follows",
+                "archiving: complete up to revision {}, and following new changes",
                 archiver.reached.get().revision
             ));
         }
@@ -256,8 +256,9 @@ impl<'a> HistoryStream<'a> {
             (self.needs_base, self.has_reported_start, self.compacted_since) = (true, false, None);
             let revision = self.archiver.reached.get().revision;
             (self.archiver.report)(&format!(
-                "the archive gets a hole: no learner has the changes after revision {revision}; takes a new base. If all \
-                 hosts were reverted meanwhile, that has another history"
+                "the archive will have a gap, because no learner has the changes after revision {revision}; taking a \
+                 new base backup. If all hosts were rolled back in the meantime, that backup belongs to another \
+                 history"
             ));
         }
     }

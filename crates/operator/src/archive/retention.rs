@@ -78,7 +78,7 @@ impl Archiver<'_> {
             .and_then(|()| sync_directory(directory))
             .map_err(failed(&base.path))?;
 
-        (self.report)(&format!("took a base: revision {revision}, {keys} keys, {} bytes", base.bytes));
+        (self.report)(&format!("took a base backup: revision {revision}, {keys} keys, {} bytes", base.bytes));
         self.last_base.set(Some((base.position().spot, Instant::now())));
         Ok(base.position())
     }

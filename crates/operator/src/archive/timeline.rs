@@ -25,8 +25,8 @@ const TOLERANCE_US: u64 = 5_000_000;
 /// Two clocks contradict each other about the position of the target time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a clock was wrong, so this time may lie anywhere from revision {earliest} to {latest}: name a revision, or a time exactly as \
-     `synod log` prints it"
+    "this time is ambiguous because a clock was wrong: it matches revisions {earliest} to {latest}. Give \
+     a revision, or a time exactly as `synod log` prints it"
 )]
 pub(super) struct AmbiguousTime {
     earliest: Revision,

@@ -38,7 +38,7 @@ pub(super) fn is_bbolt(start: &[u8]) -> bool {
 
 /// The error for a corrupt file.
 pub(super) fn damaged(what: impl std::fmt::Display) -> io::Error {
-    let text = format!("etcd's file is damaged ({what}); save another snapshot, or use another copy");
+    let text = format!("etcd's file is corrupt ({what}); save another snapshot, or use another copy");
     io::Error::new(ErrorKind::InvalidData, text)
 }
 
@@ -101,7 +101,7 @@ impl Database {
     /// state.
     pub(super) fn open(file: File) -> io::Result<Database> {
         let read =
-            |offset| Meta::read(&file, offset).ok_or_else(|| damaged("a meta page is wrong or missing"));
+            |offset| Meta::read(&file, offset).ok_or_else(|| damaged("a meta page is invalid or missing"));
         let first = read(0)?;
         let second = read(first.page_bytes)?;
         // Commits write the two meta pages in turn, so use the newer one.
@@ -110,8 +110,7 @@ impl Database {
         let found = file.metadata()?.len();
         let needed = meta.pages.saturating_mul(meta.page_bytes);
         if found < needed {
-            let text =
-                format!("etcd's file is cut after {found} of {needed} bytes: it was copied only in part");
+            let text = format!("etcd's file is truncated: it has {found} of {needed} bytes");
             return Err(io::Error::new(ErrorKind::InvalidData, text));
         }
         Ok(Database { file, meta })
@@ -173,7 +172,7 @@ impl<'a> Walk<'a> {
 
     fn tree(&mut self, root: u64, depth: u32) -> io::Result<()> {
         if depth > MAX_DEPTH {
-            return Err(damaged(format_args!("page {root} lies below itself")));
+            return Err(damaged(format_args!("page {root} is nested too deeply, or is part of a cycle")));
         }
         let page = self.read_page(root)?;
         if number(&page, 8, 2)? != BRANCH_PAGE {
@@ -191,7 +190,7 @@ impl<'a> Walk<'a> {
     /// Reads a page, including its overflow pages.
     fn read_page(&mut self, id: u64) -> io::Result<Bytes> {
         let Database { file, meta: Meta { page_bytes, pages, .. } } = self.database;
-        let wrong = || damaged(format_args!("page {id} is wrong or missing"));
+        let wrong = || damaged(format_args!("page {id} is invalid or missing"));
         // The first two pages are the meta pages.
         if !(2..*pages).contains(&id) {
             return Err(wrong());
@@ -214,7 +213,7 @@ impl<'a> Walk<'a> {
 
     /// Visits the entries of the leaf `page`, which begins at `offset` in the file.
     fn leaf(&mut self, page: &Bytes, offset: u64) -> io::Result<()> {
-        let wrong = || damaged(format_args!("the page at byte {offset} is wrong"));
+        let wrong = || damaged(format_args!("the page at byte {offset} is invalid"));
         if number(page, 8, 2)? != LEAF_PAGE {
             return Err(wrong());
         }

@@ -23,5 +23,5 @@ fn read(database: &Path) -> io::Result<Vec<Bytes>> {
         members.push(entry.value);
         Ok(())
     })?;
-    if has_bucket { Ok(members) } else { Err(io::Error::other("it has no member list")) }
+    if has_bucket { Ok(members) } else { Err(io::Error::other("etcd's database has no member list")) }
 }

@@ -56,7 +56,7 @@ pub(super) fn read(database: &Database, notes: &mut Vec<(Level, String)>) -> io:
             b"authEnabled" => rights.login = entry.value[..] == [1],
             b"authRevision" => {
                 let revision =
-                    entry.value[..].try_into().map_err(|_| damaged("its auth revision is wrong"))?;
+                    entry.value[..].try_into().map_err(|_| damaged("its auth revision is invalid"))?;
                 rights.changes = u64::from_be_bytes(revision).saturating_sub(1).min(1 << 62);
             }
             _ => {}
@@ -92,7 +92,7 @@ pub(super) fn read(database: &Database, notes: &mut Vec<(Level, String)>) -> io:
     })?;
 
     if rights.login && !rights.users.get(ROOT).is_some_and(|root| root.roles.contains(ROOT)) {
-        return Err(damaged("logins are on without a user root"));
+        return Err(damaged("authentication is enabled, but there is no user root with the role root"));
     }
 
     // The key that signs tokens is only a placeholder here. The restore generates a new one.
@@ -123,7 +123,7 @@ fn grants(name: &str, role: EtcdRole) -> io::Result<Grants> {
                 let name = escape(name.as_bytes());
                 let key = escape(&key);
                 return Err(unsupported(format!(
-                    "role \"{name}\" has a right of unknown kind {kind} to \"{key}\""
+                    "role \"{name}\" has a permission of unknown type {kind} for \"{key}\""
                 )));
             }
         };

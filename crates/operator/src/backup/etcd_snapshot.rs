@@ -227,7 +227,7 @@ impl EtcdSnapshot {
         if !has_same_rights || self.has_etcd_run_since(facts.revision)? {
             if let Some(bytes) = facts.quota_bytes {
                 self.state.notes.push((Level::Info, format!(
-                    "etcd has run on this state, so Synod's earlier size limit of {bytes} bytes isn't restored"
+                    "Synod's earlier storage quota of {bytes} bytes is not restored, because etcd has since run on this data"
                 )));
             }
             return Ok(());
@@ -274,8 +274,8 @@ impl EtcdSnapshot {
         })?;
 
         if is_corrupt {
-            self.state.notes.push((Level::Warning, "etcd had raised the alarm CORRUPT, so its members may have had different keys; make sure that \
-                 this file is of a sound one"
+            self.state.notes.push((Level::Warning, "etcd had raised the CORRUPT alarm, so its members may have had different keys; make sure that this \
+             file comes from an intact member"
                     .into()));
         }
         Ok(())
@@ -335,7 +335,7 @@ impl EtcdSnapshot {
         if has_key_bucket {
             Ok(())
         } else {
-            Err(io::Error::other("this is a bbolt file, but not one of etcd's"))
+            Err(io::Error::other("this is a bbolt file, but not an etcd database"))
         }
     }
 
@@ -366,7 +366,7 @@ impl EtcdSnapshot {
             && (created..=self.state.revision).contains(&modified)
             && (1..=modified.0 - created.0 + 1).contains(&version);
         if !is_possible {
-            return Err(damaged(format_args!("the revisions of key \"{}\" are impossible", escape(&key))));
+            return Err(damaged(format_args!("key \"{}\" has inconsistent revisions", escape(&key))));
         }
 
         let named = NonZeroU64::new(lease).map(LeaseId);
@@ -375,7 +375,7 @@ impl EtcdSnapshot {
             self.state.notes.push((
                 Level::Info,
                 format!(
-                    "keys such as \"{}\" name a lease that has ended; as in etcd, they stay and never expire",
+                    "some keys, such as \"{}\", are attached to a lease that no longer exists; as in etcd, they are kept and never expire",
                     escape(&key)
                 ),
             ));
@@ -393,7 +393,7 @@ fn verify_checksum(database: &Database, state: &mut EtcdState) -> io::Result<()>
     let is_snapshot = match state.bytes % SECTOR_BYTES {
         0 => false,
         CHECKSUM_BYTES => true,
-        _ => return Err(damaged("it is cut, or has bytes after its end")),
+        _ => return Err(damaged("it is truncated, or has trailing bytes")),
     };
 
     let end = if is_snapshot { state.bytes - CHECKSUM_BYTES } else { database.used_bytes() };
@@ -418,13 +418,17 @@ fn verify_checksum(database: &Database, state: &mut EtcdState) -> io::Result<()>
 }
 
 fn leading_u64(bytes: &[u8]) -> io::Result<u64> {
-    bytes.first_chunk().copied().map(u64::from_be_bytes).ok_or_else(|| damaged("a number is too short"))
+    bytes
+        .first_chunk()
+        .copied()
+        .map(u64::from_be_bytes)
+        .ok_or_else(|| damaged("an integer field is too short"))
 }
 
 /// Converts an etcd revision to a Synod revision.
 fn revision(etcds: u64) -> io::Result<Revision> {
     if etcds > MAX_REVISION {
-        return Err(damaged(format_args!("it has revision {etcds}")));
+        return Err(damaged(format_args!("revision {etcds} is out of range")));
     }
     Ok(Revision(etcds.saturating_sub(1)))
 }

@@ -34,7 +34,7 @@ pub enum ReadError {
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// The checksums match, but the content is invalid.
-    #[error("the part that begins after {offset} bytes can't be used: {error}; use another backup")]
+    #[error("the chunk at byte {offset} is invalid: {error}; use another backup")]
     Content {
         /// The byte offset at which the chunk begins.
         offset: u64,
@@ -43,7 +43,7 @@ pub enum ReadError {
     },
     /// Another backup was being restored when this one was made.
     #[error(
-        "while this backup was made, another one was being restored into the cluster: it has only a part of the keys; use that other backup"
+        "this backup is incomplete, because it was taken while another backup was being restored; use that other backup"
     )]
     Restoring,
 }
@@ -127,10 +127,10 @@ pub struct Reader<R> {
 pub fn spool(input: impl Read) -> io::Result<File> {
     let no_space = |error: io::Error| {
         let folder = std::env::temp_dir();
-        let advice = "set TMPDIR to a directory with space, or unpack it into a file";
+        let advice = "set TMPDIR to a directory with enough free space, or pass an uncompressed file";
         io::Error::new(
             error.kind(),
-            format!("packed or piped input is copied to {}: {error}; {advice}", folder.display()),
+            format!("cannot copy the compressed or piped input to {}: {error}; {advice}", folder.display()),
         )
     };
     let mut file = tempfile::tempfile().map_err(no_space)?;
@@ -233,7 +233,7 @@ impl<R: Read> Reader<R> {
         };
 
         let contents = format!(
-            "etcd's state at its revision {}, with {} leases, {} users and {} roles; logins are {}",
+            "etcd's state at its revision {}, with {} leases, {} users and {} roles; authentication is {}",
             revision.next(),
             leases.len(),
             rights.users.len(),
@@ -241,8 +241,8 @@ impl<R: Read> Reader<R> {
             if rights.login { "on" } else { "off" }
         );
         let wal_note = is_database.then(|| {
-            "this is a member's database and no snapshot: it has no checksum, and the last writes may be only in etcd's WAL. If that \
-             etcd can still run, use `etcdctl snapshot save`"
+            "this is a member's database file, not a snapshot: it has no checksum, and the last writes may be \
+             only in etcd's WAL. If that etcd can still run, use `etcdctl snapshot save`"
                 .into()
         });
 

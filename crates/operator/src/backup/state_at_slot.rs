@@ -60,13 +60,13 @@ pub enum StateFetchError {
     #[error(transparent)]
     Call(#[from] CallError),
     /// The learner doesn't answer.
-    #[error("its learner fails: {0}")]
+    #[error("the request to the learner failed: {0}")]
     Rpc(#[from] RpcError),
     /// The learner can't send its state at the moment.
-    #[error("its learner lags, or is busy with other backups")]
+    #[error("the learner is lagging, or is busy with other backups")]
     NoSnapshot,
     /// The learner can't read a record, for this reason.
-    #[error("its learner is unusable: {0}")]
+    #[error("the learner cannot read its data: {0}")]
     Unreadable(String),
     /// The learner has sent an invalid snapshot.
     #[error(transparent)]

@@ -42,7 +42,7 @@ impl Target {
     pub fn file(target: &Path, replace: bool) -> Result<Target, BackUpError> {
         check(target, replace)?;
         let begin = || {
-            let name = target.file_name().ok_or_else(|| io::Error::other("it names no file"))?;
+            let name = target.file_name().ok_or_else(|| io::Error::other("the path has no file name"))?;
             let mut partial = name.to_os_string();
             partial.push(format!(".{:08x}.partial", rand::random::<u32>()));
             let partial = target.with_file_name(partial);
@@ -190,7 +190,7 @@ fn failed(target: &Path, error: io::Error) -> BackUpError {
 }
 
 fn closed() -> io::Error {
-    io::Error::other("the unfinished backup couldn't be cleared")
+    io::Error::other("the unfinished backup could not be discarded")
 }
 
 #[cfg(test)]

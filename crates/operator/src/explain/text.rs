@@ -28,7 +28,7 @@ impl Display for SlotTrace {
         }
         if !self.silent.is_empty() {
             let silent: Vec<String> = self.silent.iter().map(ToString::to_string).collect();
-            writeln!(f, "\nNo answer from {}: what only they know is missing.", silent.join(", "))?;
+            writeln!(f, "\nNo answer from {}, so their events are missing.", silent.join(", "))?;
         }
         Ok(())
     }

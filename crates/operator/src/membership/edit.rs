@@ -59,13 +59,13 @@ pub enum EditError {
     #[error("there is no member {0}")]
     NoMember(NodeId),
     /// A member with this name exists.
-    #[error("{0} is a member already, at {1}; give the new one another id")]
+    #[error("{0} is a member already, at {1}, so the new member needs another ID")]
     Member(NodeId, String),
     /// Two members at one address.
-    #[error("{0} and {1} would have one address: {2}")]
+    #[error("{0} and {1} would have the same address, {2}")]
     Address(NodeId, NodeId, String),
     /// The replacement is not an acceptor.
-    #[error("only acceptors are replaced: for {0}, say --add and --remove")]
+    #[error("--replace applies only to acceptors, so use --add and --remove for {0}")]
     NotAcceptor(NodeId),
     /// Impossible quorum sizes.
     #[error("--quorums: {0}")]
@@ -80,9 +80,11 @@ impl FromStr for MemberAddress {
 
     fn from_str(text: &str) -> Result<MemberAddress, String> {
         let (node, address) =
-            text.split_once('@').ok_or_else(|| format!("`{text}` isn't like a4@host:7101"))?;
+            text.split_once('@').ok_or_else(|| format!("`{text}` is not of the form a4@host:7101"))?;
         if address.contains('@') && address.contains(',') {
-            return Err("one member moves at a time: start it at its new address, then move the next".into());
+            return Err(
+                "only one member can move at a time; start it at its new address, then move the next".into(),
+            );
         }
         if port_of(address).map_err(|why| format!("`{address}` {why}"))? == 0 {
             return Err(format!("`{address}` isn't host:port"));
@@ -93,7 +95,7 @@ impl FromStr for MemberAddress {
 
 /// Reads a name such as `a4`.
 pub fn parse_node(text: &str) -> Result<NodeId, String> {
-    let refuse = || format!("`{text}` is no member: they are named a1, p1, l1, ...");
+    let refuse = || format!("`{text}` is not a member name such as a1, p1 or l1");
     let id = text.get(1..).and_then(|id| id.parse::<u16>().ok()).filter(|id| *id > 0).ok_or_else(refuse)?;
     match &text[..1] {
         "a" => Ok(AcceptorId(id).into()),
@@ -194,7 +196,7 @@ pub(super) fn difference(current: &Roster, next: &Roster) -> String {
     parts.extend(next.disks.iter().filter(is_new).map(|(id, _)| format!("{id} gets a new disk")));
     let quorums = &next.quorums;
     format!(
-        "members number {}: {}; then {} of {} acceptors may fail",
+        "membership version {}: {}; then {} of {} acceptors may fail",
         next.number,
         if parts.is_empty() { "as before".into() } else { parts.join(", ") },
         quorums.failures_survived(),
@@ -235,7 +237,7 @@ mod tests {
         assert!(!next.contains(AcceptorId(2)));
         assert_eq!(
             difference(&current(), &next),
-            "members number 5: a4 joins at y:1, a2 leaves; then 1 of 3 acceptors may fail"
+            "membership version 5: a4 joins at y:1, a2 leaves; then 1 of 3 acceptors may fail"
         );
         // Run again: nothing is left to do.
         assert_eq!(other.joining_acceptors(&next).unwrap(), []);
@@ -266,7 +268,7 @@ mod tests {
         let next = |edit| next_roster(&current(), &edit, &BTreeMap::new()).unwrap_err().to_string();
         let moved = |text| Edit { moved: Some(member(text)), ..Edit::default() };
         assert!(next(moved("p7@h:9")).contains("no member p7"));
-        assert!(next(moved("a2@h:1")).contains("one address"));
+        assert!(next(moved("a2@h:1")).contains("the same address"));
         assert!(next_roster(&current(), &moved("p1@h:1"), &BTreeMap::new()).is_ok(), "they share a server");
         assert!(
             next(Edit { remove: vec![ProposerId(1).into()], ..Edit::default() })

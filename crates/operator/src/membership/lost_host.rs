@@ -41,21 +41,23 @@ pub enum HostError {
     #[error(transparent)]
     Reconfiguration(#[from] ReconfigurationError),
     /// No member runs on the given host. The fields are that host, and the members' addresses.
-    #[error("no member is at {0}; nothing was changed; the members are at {1}")]
+    #[error("no member is at {0}; nothing was changed\nhint: the members are at {1}")]
     Unknown(String, String),
     /// The new host already has a member.
     #[error(
-        "{0} has the member {1} already, and its loss would count twice; nothing was changed; name another host"
+        "{0} already has the member {1}, so losing that host would count as two failures; nothing was \
+         changed\n\
+         hint: choose another host"
     )]
     Occupied(String, NodeId),
     /// A role on the old host still answers.
     #[error(
-        "{0} still runs at {1}, and would run twice; nothing was changed; stop the old host's processes first"
+        "{0} still runs at {1}, and would run twice; nothing was changed\nhint: stop the old host's processes first"
     )]
     NotLost(NodeId, String),
     /// Roles of the new host don't answer.
     #[error(
-        "{0}; nothing was changed; start the new host with empty data directories, and a cluster file that names it"
+        "{0}; nothing was changed\nhint: start the new host with empty data directories and a cluster file that lists it"
     )]
     NotStarted(String),
 }
@@ -69,7 +71,7 @@ impl FromStr for HostReplacement {
             let address = if has_port(place) { place.into() } else { format!("{place}:1") };
             if place.contains([',', '=', '@']) || !port_of(&address).is_ok_and(|port| port > 0) {
                 return Err(format!(
-                    "`{place}` isn't one host, like s3.example, 10.0.0.3, [fd00::3] or s3.example:7101"
+                    "`{place}` is not a single host, such as s3.example, 10.0.0.3, [fd00::3] or s3.example:7101"
                 ));
             }
         }
@@ -186,8 +188,8 @@ impl HostReplacement {
         if own.is_empty() && self.old != self.new {
             return all.iter().find(has_host_without_members).map(|entry| {
                 format!(
-                    "gateways such as {entry} have no member's host name, so they follow no host: if {} had one, correct \
-                     `gateways` in all cluster files, and restart the gateways",
+                    "gateways such as {entry} don't use a member's host name, so they were not moved. If {} ran a \
+                     gateway, correct `gateways` in all cluster files, and restart the gateways",
                     self.old
                 )
             });
@@ -198,7 +200,7 @@ impl HostReplacement {
             while !listens(address).await {
                 if began.elapsed() > STATUS_TIMEOUT {
                     return Some(format!(
-                        "etcd's clients are told of a gateway at {address}, but none answers there"
+                        "the member list advertises a gateway at {address} to etcd clients, but none answers there"
                     ));
                 }
                 sleep(POLL_INTERVAL).await;
@@ -245,7 +247,7 @@ async fn wait_until_started(
             return Err(HostError::NotStarted(fact));
         }
         if reported.insert(node) {
-            report(&format!("{fact}: waits for it"));
+            report(&format!("{fact}; waiting for it"));
         }
         sleep(POLL_INTERVAL).await;
     }

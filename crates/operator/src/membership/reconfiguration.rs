@@ -85,7 +85,7 @@ pub(super) async fn reconfigure_and_move(
         if file.with_rosters(&Rosters::formed(next.clone()), None).shared_address().is_some()
             && cluster_version(current).await < Some(ClusterVersion::V4)
         {
-            let why = "two members would have one address, which needs cluster version 4: `synod admin upgrade` raises it";
+            let why = "two members can share one address only from cluster version 4 on (see `synod admin upgrade`)";
             return Err(edit::EditError::Fault(why).into());
         }
 
@@ -141,8 +141,7 @@ pub(super) fn keep_member_list(roster: &Roster, edit: &Edit) -> Result<(), edit:
         return Ok(());
     }
     Err(edit::EditError::Fault(
-        "this cluster runs with etcd's flags, and its member list wouldn't show that change: use `etcdctl member add`, \
-         `remove` or `update`",
+        "this cluster runs in etcd mode, so its members must be changed with `etcdctl member add`, `remove` or `update`",
     ))
 }
 
@@ -210,7 +209,7 @@ pub(super) async fn join_acceptors(
     for (acceptor, address) in edit.joining_acceptors(now)? {
         let cluster = current.with_node(acceptor.into(), &address);
         let peer = std::iter::once(acceptor.into());
-        let report_wait = |_| report(&format!("{acceptor} doesn't listen at {address} yet: waits for it"));
+        let report_wait = |_| report(&format!("waiting for {acceptor} to listen at {address}"));
         wait_until_listening(&cluster, peer, timeout, report_wait).await;
 
         let rosters = Box::new(membership.rosters.in_force());
@@ -275,8 +274,10 @@ pub(super) async fn drive_reconfiguration(
         let change = ReconfigRequest { heir: next.clone(), without: edit.without.clone() };
         match cluster.reconfigure(peer, change, rpc_timeout(timeout)).await {
             Ok(ReconfigReply::Done { untold }) => {
-                let message =
-                    format!("{peer}: the members are in force; notifies {}", AcceptorList(untold.clone()));
+                let message = format!(
+                    "{peer}: the new membership is in effect; notifying {}",
+                    AcceptorList(untold.clone())
+                );
                 if untold.is_empty() || wait.record(Awaited::Notification(untold), 0, &message) > timeout {
                     return Ok(Some(Rosters { now: next.into(), since: rosters.since, heir: None }));
                 }
@@ -290,7 +291,7 @@ pub(super) async fn drive_reconfiguration(
             Ok(ReconfigReply::Other(other)) => {
                 let number = other.heir.map_or(other.now.number, |(_, next)| next.number);
                 leader_seen_at = Instant::now();
-                let message = format!("waits for another reconfiguration, to members number {number}");
+                let message = format!("waiting for another membership change, to version {number}");
                 if wait.record(Awaited::OtherChange, number, &message) > ACCEPTOR_TIMEOUT.min(timeout) {
                     return Err(ReconfigurationError::Other(number));
                 }
@@ -307,7 +308,7 @@ pub(super) async fn drive_reconfiguration(
         }
 
         if leader_seen_at.elapsed() > rpc_timeout(timeout).min(SHORT_TIMEOUT) {
-            wait.record(Awaited::Leader, 0, "waits for a leader");
+            wait.record(Awaited::Leader, 0, "waiting for a leader");
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -395,7 +396,7 @@ impl<R: FnMut(&str)> Wait<'_, R> {
         let Some(held) = held else { return Err(self.no_answer(acceptors)) };
 
         let names = AcceptorList(acceptors);
-        let message = format!("waits for {names} to catch up from slot {held}");
+        let message = format!("waiting for {names} to catch up from slot {held}");
         if self.record(Awaited::SlowestAcceptor, held, &message) > self.timeout {
             let fact = format!("{names} stayed at slot {held} for {:?}", self.timeout);
             return Err(ReconfigurationError::Waits(fact, names.to_string()));
@@ -413,9 +414,9 @@ impl<R: FnMut(&str)> Wait<'_, R> {
 fn describe(ReconfigProgress { silent, slots, learners }: &ReconfigProgress) -> String {
     let learners: Vec<_> = learners.iter().map(ToString::to_string).collect();
     match (silent.as_slice(), slots, learners.as_slice()) {
-        ([], 0, []) => "the acceptors vote for the new members".into(),
-        ([], 0, _) => format!("waits until {} write a checkpoint", learners.join(", ")),
+        ([], 0, []) => "the acceptors are voting on the new membership".into(),
+        ([], 0, _) => format!("waiting for {} to write a checkpoint", learners.join(", ")),
         ([], slots, _) => format!("acceptors catch up: {slots} slots to go"),
-        (silent, ..) => format!("waits for {}", AcceptorList(silent.to_vec())),
+        (silent, ..) => format!("waiting for {}", AcceptorList(silent.to_vec())),
     }
 }

@@ -37,13 +37,13 @@ pub enum Obstacle {
     /// The cluster version is below 6, so the leader may run an older release. Such a leader starts
     /// the vote on a next roster without checking that quorums of both rosters answer. If one of
     /// those quorums is down, the cluster becomes unavailable.
-    #[error("that needs cluster version 6: run `synod admin upgrade`")]
+    #[error("replacing a disk requires cluster version 6; run `synod admin upgrade`")]
     OldVersion,
     /// The other acceptors can't form a quorum even if all of them run.
     #[error("the other acceptors are too few to form a quorum")]
     TooFewMembers,
     /// The acceptor was removed, or hasn't been added.
-    #[error("it isn't a member")]
+    #[error("its acceptor is not a member of the cluster")]
     NotMember,
     /// The roster has another address for the acceptor, so this server may be a duplicate of the
     /// real member.

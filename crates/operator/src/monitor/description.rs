@@ -39,7 +39,7 @@ impl Description {
 /// Describes the state of `node`.
 pub(super) fn of(samples: &Samples, node: NodeId, process: &ProcessSamples) -> Description {
     let (status, namesake) = match &process.latest {
-        None => return Description::new("is being asked", ["It hasn't answered yet.".into()]),
+        None => return Description::new("connecting", ["It hasn't answered yet.".into()]),
         Some(Err(error)) => return silent(node, error),
         Some(Ok(Sample { status, namesake, .. })) => (status, namesake),
     };
@@ -51,7 +51,7 @@ pub(super) fn of(samples: &Samples, node: NodeId, process: &ProcessSamples) -> D
     };
 
     if let Some(address) = namesake {
-        description.short = format!("there are two: the other is at {address}");
+        description.short = format!("duplicate process at {address}");
         description
             .why
             .insert(0, format!("Another process at {address} says that it is {node} too: stop one of them."));
@@ -63,16 +63,18 @@ pub(super) fn of(samples: &Samples, node: NodeId, process: &ProcessSamples) -> D
 fn silent(node: NodeId, PollError { why, mismatch }: &PollError) -> Description {
     if *mismatch {
         let advice = "Start it, and this command, with the same cluster file.";
-        return Description::new("has another cluster file", [format!("It says: {why}."), advice.into()])
+        return Description::new("has another cluster file", [format!("It reports: {why}."), advice.into()])
             .notable();
     }
     let advice = match node {
         NodeId::Acceptor(_) | NodeId::Learner(_) => {
-            "If it doesn't run, start it with the directory that it had: it catches up by itself."
+            "If it isn't running, start it with its existing data directory. It will catch up automatically."
         }
-        NodeId::Proposer(_) | NodeId::Client(_) => "If it doesn't run, start it: it needs no data.",
+        NodeId::Proposer(_) | NodeId::Client(_) => "If it isn't running, start it. It needs no data.",
     };
-    Description::new("no answer", [format!("What was tried last: {why}."), advice.into()]).timed().notable()
+    Description::new("no answer", [format!("The last attempt failed: {why}."), advice.into()])
+        .timed()
+        .notable()
 }
 
 fn proposer(samples: &Samples, process: &ProcessSamples, status: &ProposerStatus) -> Description {
@@ -107,7 +109,7 @@ fn proposer(samples: &Samples, process: &ProcessSamples, status: &ProposerStatus
         PhaseName::Probing => match samples.leader() {
             Some((leader, _)) => Description::new(
                 format!("watches {leader}"),
-                [format!("It takes over if a quorum of acceptors says that {leader} is silent.")],
+                [format!("It starts an election if a quorum of acceptors no longer hears from {leader}.")],
             ),
             None => Description::new(
                 "waits to campaign",
@@ -127,7 +129,7 @@ fn acceptor(
         if samples.cluster.name == LIKE_ETCD {
             return Description::new(
                 "doesn't vote",
-                [why.into(), "Its member's log says what to do.".into()],
+                [why.into(), "See this member's log for the next step.".into()],
             )
             .notable();
         }
@@ -151,7 +153,7 @@ fn acceptor(
         Formation::Earlier(_) => {
             return waits(
                 "admin form".into(),
-                "An earlier release wrote its data: it must be given the members.",
+                "Its data was written by an earlier release, and has no member list yet.",
             );
         }
         Formation::Empty => {
@@ -168,7 +170,9 @@ fn acceptor(
     description.why.insert(0, promised);
     if status.full {
         description.short = "its disk is full".into();
-        description.why.push("It votes on nothing new. Free some space: it goes on by itself.".into());
+        description
+            .why
+            .push("It cannot vote on new slots. Free up disk space, and it resumes automatically.".into());
         description.notable = true;
     }
     description
@@ -179,20 +183,22 @@ fn learner(samples: &Samples, process: &ProcessSamples, status: &LearnerStatus) 
     description.why.push(format!("It holds {}.", counted(status.keys, "key")));
     if status.full {
         description.short = "no room for checkpoints".into();
-        description.why.push("Free some space on its disk: until then acceptors keep more.".into());
+        description
+            .why
+            .push("Free up space on its disk. Until then, the acceptors must keep more of the log.".into());
         description.notable = true;
     }
     if let Some(transfer) = &status.transfer {
         description = Description { short: describe_snapshot_transfer(transfer), ..description }.notable();
         description
             .why
-            .push("Acceptors no longer keep what it lacks, so it takes the state of another learner.".into());
+            .push("The acceptors have discarded slots that it needs, so it fetches a snapshot from another learner.".into());
     }
     if status.in_doubt {
-        description.short = "in doubt: answers nobody".into();
-        description
-            .why
-            .push("Its state differs from another learner's, and nobody knows yet whose is right.".into());
+        description.short = "in doubt: serves no clients".into();
+        description.why.push(
+            "Its state differs from another learner's, and it is not yet known which is correct.".into(),
+        );
         description.notable = true;
     }
     description
@@ -206,14 +212,14 @@ fn describe_lag(samples: &Samples, process: &ProcessSamples, has: Slot, up_to: &
         return Description::new("has everything", [up_to]);
     }
     let time = process.catch_up_eta_ms().map_or(String::new(), |ms| format!(", about {}", duration(ms)));
-    let missed = format!("It missed {}{time} to go. They come by themselves.", counted(lag, "slot"));
+    let missed = format!("It missed {}{time} to go. It catches up automatically.", counted(lag, "slot"));
     Description::new(format!("catching up, {} to go", format_thousands(lag)), [up_to, missed]).notable()
 }
 
 fn describe_snapshot_transfer(SnapshotProgress { from, slot: _, bytes }: &SnapshotProgress) -> String {
     match from {
-        Some(from) => format!("gets the state from {from}, {} MiB so far", bytes >> 20),
-        None => "waits for a learner that has the state".into(),
+        Some(from) => format!("fetching a snapshot from {from}, {} MiB so far", bytes >> 20),
+        None => "waiting for a learner to send a snapshot".into(),
     }
 }
 

@@ -144,7 +144,7 @@ fn description(
         }
         (Activity::Leads, Activity::Up | Activity::Stands) => "stopped leading".into(),
         (_, Activity::Full) => "stopped voting for lack of disk space".into(),
-        (Activity::Full, _) => "went on voting".into(),
+        (Activity::Full, _) => "resumed voting".into(),
         (Activity::Up, Activity::Behind) => "fell behind".into(),
         (Activity::Behind, Activity::Up) => "caught up".into(),
         (Activity::Down | Activity::Up | Activity::Stands | Activity::Behind, _)

@@ -180,7 +180,7 @@ fn a_leader_dies_and_another_is_elected() {
     ];
     assert_eq!(happened(&dashboard), expected);
     assert_eq!(dashboard.gaps, [Gap { from_ms: 1_300, to_ms: 1_000, words: "nobody led for 0.3 s".into() }]);
-    let reason = "It could be 2, but p2 doesn't answer.";
+    let reason = "Normally 2 could fail, but p2 doesn't answer.";
     assert_eq!(verdict(&dashboard), (Severity::Fair, "Working. 1 more proposer may fail.", reason));
     let names: Vec<_> =
         dashboard.ballots.iter().map(|ballot| (ballot.name.as_str(), ballot.number)).collect();
@@ -202,7 +202,7 @@ fn an_acceptor_comes_back_and_catches_up() {
     fake.down.push(AcceptorId(4).into());
     fake.rounds(4);
     let dashboard = fake.dashboard();
-    let reason = "It could be 2, but a4 doesn't answer.";
+    let reason = "Normally 2 could fail, but a4 doesn't answer.";
     assert_eq!(verdict(&dashboard), (Severity::Fair, "Working. 1 more acceptor may fail.", reason));
     assert_eq!(
         (lane(&dashboard, "a4").words.as_str(), lane(&dashboard, "a4").up),
@@ -214,7 +214,7 @@ fn an_acceptor_comes_back_and_catches_up() {
         fake.rounds(1);
     }
     let dashboard = fake.dashboard();
-    let reason = "It could be 2, but a4 is catching up: 12,031 slots to go, about 1.5 s.";
+    let reason = "Normally 2 could fail, but a4 is catching up: 12,031 slots to go, about 1.5 s.";
     assert_eq!(verdict(&dashboard), (Severity::Fair, "Working. 1 more acceptor may fail.", reason));
     let behind = lane(&dashboard, "a4");
     assert_eq!(behind.words, "catching up, 12,031 to go");
@@ -304,7 +304,7 @@ fn a_dead_server_is_one_host() {
     let down = vec![AcceptorId(3).into(), ProposerId(3).into(), LearnerId(3).into()];
     let mut fake = FakeCluster { samples, down, ..FakeCluster::new() };
     fake.rounds(4);
-    let reason = "It could be 1, but server h3:1 doesn't answer.";
+    let reason = "Normally 1 could fail, but server h3:1 doesn't answer.";
     assert_eq!(verdict(&fake.dashboard()), (Severity::Fair, "Working. No more server may fail.", reason));
 }
 

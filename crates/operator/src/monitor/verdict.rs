@@ -99,7 +99,7 @@ fn working_verdict(samples: &Samples, assessment: &Assessment) -> Verdict {
     let reason = if problems.is_empty() {
         format!("All {count} acceptors have everything, and {} are needed.", count - roles[0].best)
     } else if best > more {
-        format!("It could be {best}, but {problems}.")
+        format!("Normally {best} could fail, but {problems}.")
     } else {
         format!("But {problems}.")
     };

@@ -62,15 +62,15 @@ pub(super) fn describe(cluster: &Cluster, absent: &[NodeId], is_formed: bool) ->
     let remedy = Remedy::RestoreWithoutSilent.worded(Deployment::of(&cluster.name));
     let consequence = if !is_formed && acceptors < cluster.acceptors.len() {
         format!(
-            "waits, since a new cluster needs all its acceptors. To go on without them, run this again after you {remedy}"
+            "waiting, because a new cluster needs all its acceptors. To continue without them, run this command again after you {remedy}"
         )
     } else if acceptors < quorum || !can_serve {
         format!(
-            "waits, since it needs {quorum} acceptors, a proposer and a learner. To go on without them, begin anew with \
-             other, empty data directories: {remedy}"
+            "waiting, because the restore needs {quorum} acceptors, a proposer and a learner. To continue \
+             without them, start over with new, empty data directories: {remedy}"
         )
     } else {
-        "goes on without them".into()
+        "continuing without them".into()
     };
     Some(format!("no answer from {places}: {consequence}"))
 }

@@ -25,26 +25,27 @@ pub fn later_bump_advice(loaded: Revision) -> String {
     let bump =
         loaded.0.saturating_add(RECOVERY_SKIP / 2).div_ceil(RECOVERY_SKIP).saturating_mul(RECOVERY_SKIP);
     format!(
-        "to restore or recover an earlier state after this, use --bump-revision {bump}, or revisions will fall"
+        "if you later restore or recover an earlier state, use --bump-revision {bump}, so that revisions don't go backwards"
     )
 }
 
 /// The warnings for a restore that skips `skipped` revisions, and ends at the revision `loaded`.
 pub(super) fn advice(skipped: u64, loaded: Revision) -> Vec<String> {
     let remedy = format!(
-        "then restore it into empty directories with --bump-revision {USUAL_BUMP}, or with the largest number that a \
-         restore, recovery or forced start has named since this file was saved, if that is more"
+        "in that case, restore it into empty directories with --bump-revision {USUAL_BUMP}, or with the \
+         largest bump that a restore, recovery or --force-new-cluster has printed since this file was saved, \
+         if that is larger"
     );
     let later = later_bump_advice(loaded);
 
     match skipped {
         0 => vec![format!(
-            "no revisions are skipped. If clients have seen later ones than this file has, fencing tokens fall, and \
-             watches may miss changes, as Kubernetes' do: {remedy}"
+            "no revisions are skipped. If clients have seen later revisions than this file has, fencing tokens \
+             go backwards, and watches (such as those of Kubernetes) may miss changes; {remedy}"
         )],
         1..RECOVERY_SKIP => vec![
             format!(
-                "this bump is too small if a recovery or --force-new-cluster came after this file was saved: {remedy}"
+                "this bump is too small if a recovery or --force-new-cluster came after this file was saved; {remedy}"
             ),
             later,
         ],

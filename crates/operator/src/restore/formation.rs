@@ -86,8 +86,9 @@ pub(super) async fn form_if_new(
         && claimants(cluster).await.contains(&old)
     {
         report.line(Level::Warning, &format!(
-            "cluster {old} still serves, and has a member at these addresses. Its members are about to stop, and its \
-             clients to move to this cluster; their logs name the way back. Rehearse only at other addresses"
+            "cluster {old} is still running, and has a member at these addresses. Its members will now stop, and \
+             its clients will move to the new cluster. The members' logs say how to undo this. Use other \
+             addresses for test restores"
         ));
     }
 

@@ -84,8 +84,7 @@ pub(super) async fn begin(
     }
     if wanted.revision > Revision::ZERO && found.is_some_and(|found| found.stage == Some(Stage::New)) {
         progress.warn(
-            "this cluster was formed before the restore, and has served its empty store: restart \
-             the clients that may have read that",
+            "this cluster served an empty store before the restore; restart any clients that may have read from it",
         );
     }
 
@@ -97,7 +96,7 @@ pub(super) async fn begin(
         }
         Err(RestoreError::Refused(Refusal::OtherBackup { backup })) => backup,
         Err(RestoreError::Refused(Refusal::Unsound)) => {
-            progress.warn("below cluster version 4, clients can disturb a restore: keep the applications stopped until it ends");
+            progress.warn("below cluster version 4, client writes can interfere with a restore; keep applications stopped until it has finished");
             id_under_way(client, id_of(wanted.checksum, wanted.skip), progress).await?
         }
         Err(error) => return Err(error.into()),
@@ -159,7 +158,8 @@ pub(crate) fn how_to_finish(lineage: Option<Lineage>) -> String {
         Some(Lineage { is_import: true, .. }) => "to finish it, run `synod-gateway import` again".into(),
         Some(Lineage { is_recovery: true, revision, .. }) => {
             format!(
-                "to finish it, run `synod admin recover` again with just the survivors and files that it began with (their result had revision {revision})"
+                "to finish it, run `synod admin recover` again with exactly the same survivors and files (their \
+                 result had revision {revision})"
             )
         }
         Some(Lineage { checksum, revision, .. }) => format!(

@@ -98,14 +98,17 @@ impl Misfits {
         let change = &vec![0; bytes + SEAL_BYTES + USER_BYTES * rights.users.len()][..];
         let text = if wire::encode_opaque(rights).len() > MAX_RIGHTS_BYTES {
             format!(
-                "its users and roles take {bytes} bytes, and a cluster holds {MAX_RIGHTS_BYTES}; remove some of them"
+                "the backup's users and roles take {bytes} bytes, but a cluster can hold only {MAX_RIGHTS_BYTES} bytes; remove some of them"
             )
         } else if (Operation::Rights { change }).check(&self.limits).is_err() {
             format!(
-                "its users and roles take {bytes} bytes; form a cluster with so many `value_bytes` in [limits]"
+                "the backup's users and roles take {bytes} bytes; form a cluster whose `value_bytes` in [limits] is at least that large"
             )
         } else if leases as u64 > MAX_LEASES.get() {
-            format!("it has {leases} leases, and a cluster holds {}; add --without-leases", MAX_LEASES.get())
+            format!(
+                "the backup has {leases} leases, but a cluster can hold only {}; add --without-leases",
+                MAX_LEASES.get()
+            )
         } else {
             return Ok(());
         };

@@ -333,7 +333,7 @@ impl<R: Report> Progress<R> {
             CallError::Failed(Failure::Refused(Refusal::NoSession | Refusal::OutsideWindow)) => {}
             CallError::Failed(Failure::Refused(Refusal::FULL)) => {
                 self.report.line(Level::Info,
-                    "the keys exceed this cluster's size limit: raise it with `synod admin limit`, then run this again",
+                    "the keys exceed this cluster's storage quota; raise it with `synod admin limit`, then run this command again",
                 );
                 return Err(RestoreError::Refused(Refusal::FULL));
             }

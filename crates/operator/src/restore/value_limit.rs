@@ -40,10 +40,10 @@ pub(super) async fn raise(
     progress: &mut Progress<impl Report>,
 ) -> Result<(), RestoreError> {
     match progress.retry(|| client.raise_value_limit(value_bytes)).await {
-        Ok(in_force) => progress.report(&format!("the limit of a value is raised to {in_force} bytes")),
+        Ok(in_force) => progress.report(&format!("raised the value size limit to {in_force} bytes")),
         Err(RestoreError::Refused(Refusal::Unsound)) => progress.warn(&format!(
-            "the backup's limit of a value needs cluster version 6, and isn't restored: after `synod admin upgrade`, run \
-             `synod admin limit --value-bytes {value_bytes}`"
+            "the backup's value size limit was not restored, because it needs cluster version 6; run `synod \
+             admin upgrade`, then `synod admin limit --value-bytes {value_bytes}`"
         )),
         Err(error) => return Err(error),
     }
