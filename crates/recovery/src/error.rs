@@ -21,76 +21,89 @@ pub enum RecoveryError {
     File(PathBuf, io::Error),
     /// Temporary files can't be written.
     #[error(
-        "can't write temporary files: {0}; nothing was changed; set TMPDIR to a directory with more free space"
+        "cannot write temporary files: {0}; nothing was changed\nhint: set TMPDIR to a directory with more free space"
     )]
     Scratch(io::Error),
     /// Two survivors belong to different clusters.
     #[error(
-        "{0} and {1} belong to different clusters; nothing was changed; name the survivors of one cluster only"
+        "{0} and {1} belong to different clusters; nothing was changed\nhint: pass the survivors of one cluster only"
     )]
     TwoClusters(String, String),
     /// A survivor was written with different `[limits]` than those in the cluster file.
     #[error(
-        "{0} was made under other [limits] than the cluster file has; nothing was changed; use the old cluster's file"
+        "{0} was written with other [limits] than those in the cluster file; nothing was changed\nhint: use the old cluster's file"
     )]
     OtherLimits(String),
     /// Two learners have different states at the same slot.
     #[error(
-        "{0} and {1} have different states at slot {2}; nothing was changed; find out which one is right, and leave the other out"
+        "{0} and {1} have different states at slot {2}; nothing was changed\n\
+         hint: find out which one is correct, and leave the other out"
     )]
     Diverged(String, String, Slot),
     /// Two survivors disagree about what was chosen in a slot.
     #[error(
-        "{0} and {1} disagree about what was chosen in slot {2}: a majority was rolled back, and the cluster went on with a second \
-         history; nothing was changed; name the survivors of one history only, and use --save on each to compare them"
+        "{0} and {1} disagree about what was chosen in slot {2}, so a majority was rolled back and the \
+         cluster continued with a second history; nothing was changed\n\
+         hint: pass the survivors of one history only. To compare the histories, run the command with --save \
+         for each"
     )]
     Forked(String, String, Slot),
     /// An older state and a newer one belong to different histories.
     #[error(
-        "{0} and {1} belong to different histories: a majority was rolled back and went on, or a learner's state is wrong; nothing \
-         was changed; name the survivors of one history only, and use --save on each to compare them"
+        "{0} and {1} belong to different histories: either a majority was rolled back and continued, or a \
+         learner's state is wrong; nothing was changed\n\
+         hint: pass the survivors of one history only. To compare the histories, run the command with --save \
+         for each"
     )]
     TwoHistories(String, String),
     /// The best base is a backup that doesn't record its cluster's id, and nothing else shows that
     /// it comes from the same cluster as the other survivors.
     #[error(
-        "{0} leads further than the other survivors, but doesn't name its cluster, and nothing ties it to them; nothing was changed; \
-         leave it out, or, if it is this cluster's, leave out the survivors that are older, and stop those that run"
+        "{0} is newer than the other survivors, but has no cluster ID, and nothing ties it to them; nothing \
+         was changed\n\
+         hint: leave it out. If it does belong to this cluster, leave out the older survivors instead, and \
+         stop those that are running"
     )]
     Untied(String),
     /// The running cluster still has a quorum and a learner that can catch up, so it needs no
     /// recovery.
     #[error(
-        "the running cluster has a quorum of acceptors and a learner with its keys, so it needs no recovery; nothing was changed; \
-         `synod status` says what it lacks. To replace it all the same, stop it, and name its data directories"
+        "the running cluster needs no recovery, because it has a quorum of acceptors and a learner with its \
+         keys; nothing was changed\n\
+         hint: run `synod status` to see what it lacks. To replace it anyway, stop it and pass its data \
+         directories"
     )]
     NotLost,
     /// No survivor has a state that can serve as the base. The text lists the survivors that were
     /// found.
     #[error(
-        "no survivor has the keys; nothing was changed; name data directories, a backup or an archive\n{0}"
+        "no survivor has the keys, so nothing was changed. Recovery needs data directories, a backup or an archive\n{0}"
     )]
     NoState(String),
     /// A backup was still being restored into the old cluster, so its keys are incomplete.
     #[error(
-        "a backup was being restored into the cluster of these survivors, so its keys are incomplete; nothing was changed. If that is the \
-         new cluster, start all its processes and run this again; otherwise restore that backup into a new cluster"
+        "the survivors' keys are incomplete, because a backup was being restored into their cluster; nothing \
+         was changed\n\
+         hint: if that is the new cluster, start all its processes and run this command again. Otherwise, \
+         restore that backup into a new cluster"
     )]
     Restoring,
     /// Applying this slot requires a cluster version that only a newer release supports.
     #[error(
-        "slot {0} has a cluster version that this release doesn't support; nothing was changed; use the cluster's release"
+        "slot {0} has a cluster version that this release doesn't support; nothing was changed\n\
+         hint: recover with the release that the cluster was running"
     )]
     Newer(Slot),
     /// Processes that already have data are running at the new cluster's addresses.
     #[error(
-        "{0} run at the new cluster's addresses, but have data; nothing was changed. If their cluster only lacks processes, start those: \
-         see `synod status`. If it is lost for good, first rescue what they have with --save FILE, or name other addresses with --into"
+        "the processes at the new cluster's addresses already have data ({0}); nothing was changed\n\
+         hint: if `synod status` shows that their cluster only lacks processes, start those. If it is \
+         permanently lost, first rescue its data with --save FILE, or choose other addresses with --into"
     )]
     Occupied(String),
     /// Some survivors couldn't be used, but have newer data than the result, so their writes would
     /// be lost.
-    #[error("{what}; nothing was changed. {advice} To give up what they have, add --without {names}")]
+    #[error("{what}; nothing was changed\nhint: {advice} To discard their data, add --without {names}")]
     PassedOver {
         /// The unused survivors, each with the reason why it isn't used.
         what: String,
@@ -101,7 +114,7 @@ pub enum RecoveryError {
     },
     /// An argument of `--without` is neither a process name nor an existing path.
     #[error(
-        "--without {0} names neither a process, such as a1 or l2, nor a path that exists; nothing was changed"
+        "--without {0} is neither a process name, such as a1 or l2, nor an existing path; nothing was changed"
     )]
     NoSurvivor(String),
     /// The new cluster can't be formed.
@@ -109,11 +122,13 @@ pub enum RecoveryError {
     Form(#[from] FormError),
     /// The keys can't be restored.
     #[error(
-        "the new cluster is formed, but the keys weren't restored; run this again with the same survivors"
+        "the new cluster was formed, but the keys weren't restored (to resume, run this command again with the same survivors)"
     )]
     Restore(#[from] RestoreError),
     /// The keys were restored, but the new cluster then stopped responding.
-    #[error("the keys were restored, but the new cluster doesn't answer any more: see `synod status`")]
+    #[error(
+        "the keys were restored, but the new cluster has stopped answering\nhint: run `synod status` to see which processes are down"
+    )]
     Unconfirmed,
     /// The new cluster can't be loaded, for example because it already has other data.
     #[error(transparent)]

@@ -124,7 +124,7 @@ pub(crate) fn describe_foreign(foreign: &ForeignSurvivor, result: Option<&Genera
     let why = match result {
         _ if foreign.not_excluded.is_empty() => LEFT_OUT,
         Some(result) if foreign.generation.is_recovered_from(result) => {
-            "this recovery has made their cluster"
+            "their cluster was created by this recovery"
         }
         Some(result) if result.descends_from(&foreign.generation) => {
             "it belongs to another cluster, the earlier one from which this one was loaded"
@@ -144,7 +144,7 @@ pub(crate) fn newer_survivors(survivors: &[&PassedOver], last: Slot) -> Recovery
             "the result ends at slot {last}, but survivors that aren't used are newer: {}",
             each.join("; ")
         ),
-        advice: "Mend that, and run this again.",
+        advice: "Fix that, and run this command again.",
         names: Vec::from_iter(labels).join(","),
     }
 }
@@ -166,9 +166,9 @@ pub(crate) fn newer_clusters(foreign_survivors: &[&ForeignSurvivor]) -> Recovery
     };
 
     let advice = if foreign_survivors.iter().all(|it| it.is_healthy) {
-        "That cluster runs, and needs no recovery."
+        "That cluster is running, and needs no recovery."
     } else {
-        "If that cluster only lacks processes, start those. If it is lost in turn, run this again with only its own survivors."
+        "If that cluster only lacks processes, start those. If it is lost too, run this command again with only its own survivors."
     };
     RecoveryError::PassedOver {
         what: Vec::from_iter(foreign_survivors.iter().map(describe)).join("; "),
@@ -187,7 +187,9 @@ pub(crate) fn describe_given_up(foreign_survivors: &[&ForeignSurvivor]) -> Strin
     if foreign_survivors.iter().any(|it| it.generation.revision.is_some()) {
         return text;
     }
-    let advice = "its revision is unknown, so fencing tokens may fall: to be sure, add --bump-revision with the number that its own restore or recovery has named, or with more than it had reached";
+    let advice = "that cluster's revision is unknown, so fencing tokens may go backwards. To prevent that, add \
+     --bump-revision with the number that its restore or recovery printed, or with a number above its \
+     last revision";
     text + &line("warning", advice)
 }
 
@@ -257,7 +259,7 @@ impl Findings {
     pub(crate) fn text(&self, is_full: bool) -> String {
         let mut text = self.survivors.clone() + &line("base", &self.base.0);
         if self.is_unidentified {
-            text += &line("", "This backup doesn't name its cluster: make sure that it is the right one.");
+            text += &line("", "This backup has no cluster ID. Make sure that it is the right one.");
         }
         if self.skip > REVISION_BUMP {
             text += &line("skips", format!("{} revisions", self.skip));
@@ -322,7 +324,9 @@ impl Findings {
 
         if !self.refused.is_empty() {
             let count = self.refused.len();
-            let text = format!("{count} calls were refused here, but may have succeeded in the old cluster");
+            let text = format!(
+                "{count} requests were refused during the replay, but may have succeeded in the old cluster"
+            );
             conclusion.add(Kind::Finding, line("refused", text));
             conclusion.add(Kind::Detail, list_lines(self.refused.iter().cloned(), is_full));
         }
@@ -440,7 +444,7 @@ fn describe(command: Command<'_>) -> Option<String> {
         Operation::Grant { lease, .. } => format!("grant lease {lease}"),
         Operation::Revoke { lease } => format!("revoke lease {lease}"),
         Operation::Rights { .. } => "change users or roles".into(),
-        Operation::Limit { .. } => "set the size limit".into(),
+        Operation::Limit { .. } => "set the storage quota".into(),
         Operation::KeepAlive
         | Operation::Close
         | Operation::Renew { .. }

@@ -423,7 +423,7 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
 /// These backups are never used, but they may reveal that the result lacks newer data. For most of
 /// them, only the header is read.
 pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<PartialClusterId>) {
-    const WHY: &str = "a backup is used only if it is named itself";
+    const WHY: &str = "a backup is used only if its own path is given";
     for path in std::mem::take(&mut survivors.unnamed_backups) {
         let name = path.display().to_string();
         let title = format!("the backup {name}");
@@ -525,7 +525,7 @@ pub(crate) fn read_journals(
         match (&found, error) {
             (Some(_), Some(error)) => survivors.skip(&format!("the rest of {name}"), error),
             (None, Some(error)) => survivors.skip(&name, error),
-            (None, None) => survivors.skip(&name, "its acceptor was never open in a cluster of this format"),
+            (None, None) => survivors.skip(&name, "its acceptor never joined a cluster in this data format"),
             (Some(_), None) => {}
         }
 

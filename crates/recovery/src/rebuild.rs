@@ -42,16 +42,16 @@ const CHUNK_BYTES: u64 = 256 << 10;
 /// may be this much earlier than the timestamp of a preceding slot.
 const CLOCK_TOLERANCE_US: u64 = 5_000_000;
 /// The explanations that the report gives if no part of the base is certain.
-const UNTIED: &str = "the backup doesn't name its cluster, and nothing ties it to the other survivors: make sure that it is this cluster's";
-const NO_REPORT: &str = "a recovery has saved this backup, and only its report says how much is certain: put that beside it, as FILE.report";
+const UNTIED: &str = "the backup has no cluster ID, and nothing ties it to the other survivors; make sure that it belongs to this cluster";
+const NO_REPORT: &str = "this backup was saved by a recovery, and only its report says how much is certain; put the report next to it, as FILE.report";
 
 /// The explanations that the report gives if the replayed commands may have had different outcomes
 /// in the old cluster.
-const INFERRED: &str = "the archive lacks the sessions, the size limit and the leases' owners of its last moment, so a retried or refused \
-                        write may count; and the last ones were perhaps never acknowledged";
+const INFERRED: &str = "the archive lacks the latest sessions, storage quota and lease owners, so a retried or refused \
+ write may have been applied, and the last writes may never have been acknowledged";
 const UNLINKED: &str =
-    "nothing shows that these votes continue the base, and not a second history after a rollback";
-const NO_OWNERS: &str = "the base lacks the leases' owners, on which they depend";
+    "nothing shows that these votes continue the base rather than a second history after a rollback";
+const NO_OWNERS: &str = "the base lacks the lease owners, on which these writes depend";
 
 /// The reason why a candidate base can't be used.
 type Unusable = Box<dyn std::error::Error + Send + Sync>;
@@ -81,7 +81,7 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
         matches!(state.source, Source::Snapshot(..)) && !state.is_identified && !is_alone
     };
     for Candidate { name, .. } in Vec::from_iter(survivors.states.extract_if(.., has_no_slot)) {
-        survivors.skip(&name, "etcd or an earlier release has written it, so it names no slot to go on from; to use it, name it alone");
+        survivors.skip(&name, "it was written by etcd or an earlier release, and has no slot to continue from; to use it, pass it as the only survivor");
     }
 
     let cluster = survivors.check_cluster()?;
@@ -133,8 +133,7 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
 
         let findings = &mut rebuilt.findings;
         for state in states.iter().filter(|state| state.slot > findings.last.slot) {
-            let why =
-                "it reaches further than the result, but less of it is certain; to use it, name it alone";
+            let why = "it reaches further than the result, but less of it is certain; to use it, pass it as the only survivor";
             if certain_only {
                 survivors.skip(&state.name, why);
             } else {
@@ -315,7 +314,7 @@ fn read<S: Storage>(
         machine.add_etcd_passwords(etcd_passwords);
         machine.assume_value_limit(raised_value_bytes);
         if machine.revision() != revision {
-            return Err("its state file has another revision than its changes".into());
+            return Err("the revision in its state file doesn't match its archived changes".into());
         }
         return Ok(machine);
     }
@@ -358,12 +357,12 @@ impl Plan<'_> {
     ) -> Result<Result<Rebuilt, Unusable>, RecoveryError> {
         if !self.base.is_identified && self.is_foreign(&machine) {
             return Ok(Err(
-                "it doesn't fit the acceptors' votes, so it is another cluster's, or they were rolled back"
+                "it doesn't fit the acceptors' votes, so it belongs to another cluster, or the acceptors were rolled back"
                     .into(),
             ));
         }
         if !self.base.is_identified && self.is_older(&machine) {
-            let why = "it has a later slot than another survivor, but an earlier time, so it is another cluster's, or a clock was wrong";
+            let why = "it has a later slot than another survivor, but an earlier time, so it belongs to another cluster, or a clock was wrong";
             return Ok(Err(why.into()));
         }
 
@@ -377,7 +376,8 @@ impl Plan<'_> {
         };
         let is_certain = is_tied && self.base.certain_slot() >= machine.applied();
         if self.certain_only && !is_certain {
-            let why = "it has uncertain writes; for --certain-only, name the survivors that it was made from";
+            let why =
+                "it has uncertain writes; with --certain-only, pass the survivors that it was made from";
             return Ok(Err(doubt.unwrap_or(why).into()));
         }
         if !is_tied && others.iter().any(|other| other.is_identified) {

@@ -45,10 +45,10 @@ pub(crate) struct Facts {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FactsError {
     #[error(
-        "its facts have format {0}, but this release reads only format {FORMAT}: use the release that has saved it"
+        "the report has format {0}, but this release reads only format {FORMAT}; use the release that saved it"
     )]
     Newer(u32),
-    #[error("the facts in its last line are damaged: use another copy, or save the recovery again")]
+    #[error("the report's last line is corrupt; use another copy, or save the recovery again")]
     Damaged,
 }
 

@@ -83,7 +83,10 @@ impl Rescue {
     pub fn check_destination(path: &Path) -> Result<(), RecoveryError> {
         let report = report_file::path_of(path);
         if let Some(taken) = [path, &report].into_iter().find(|path| path.symlink_metadata().is_ok()) {
-            return Err(RecoveryError::File(taken.into(), io::Error::other("it exists: name another file")));
+            return Err(RecoveryError::File(
+                taken.into(),
+                io::Error::other("the file already exists, so choose another file"),
+            ));
         }
         tempfile::tempfile_in(directory_of(path))
             .map(drop)

@@ -304,7 +304,7 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
         survivors.placement.merge(&process.placement);
         match (process.node, &process.status) {
             (NodeId::Learner(_), Status::Learner(status)) if status.in_doubt => {
-                survivors.pass_over((&name, &label), status.applied, "it suspects that its state is wrong");
+                survivors.pass_over((&name, &label), status.applied, "its state may have diverged");
             }
             (NodeId::Learner(id), Status::Learner(status)) => {
                 let address = process.file.address(process.node).unwrap_or_default();
@@ -332,7 +332,7 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
                 survivors.floors.push((id, status.floor));
                 continue;
             }
-            Ok(None) => "runs an older release: stop it, and name its data directory".into(),
+            Ok(None) => "runs an older release; stop it, and pass its data directory".into(),
             Err(error) => error.to_string(),
         };
         survivors.pass_over((&process.name(), &id.to_string()), status.held, why);

@@ -28,6 +28,12 @@ use crate::votes::{AcceptorVotes, find_dispute};
 /// The report's explanation for a survivor that the operator has excluded.
 pub(crate) const LEFT_OUT: &str = "left out by --without";
 
+/// Formats why the survivor `name` isn't used. The text becomes part of one line of the report, so
+/// it omits the hint that an error may have on a second line.
+fn describe_cause(name: &str, why: impl std::fmt::Display) -> String {
+    format!("{name}: {}", why.to_string().lines().next().unwrap_or_default())
+}
+
 /// The place from which a candidate state is loaded.
 pub(crate) enum Source {
     /// The state before the first slot.
@@ -241,13 +247,13 @@ impl Survivors {
 
     /// Records for the report that the survivor `name` isn't used.
     pub(crate) fn skip(&mut self, name: &str, why: impl std::fmt::Display) {
-        self.unused.push(format!("{name}: {why}"));
+        self.unused.push(describe_cause(name, why));
     }
 
     /// Like [`Survivors::skip`], but for a survivor of the old cluster that has data up to `slot`.
     /// The recovery fails later if its result ends before `slot`.
     pub(crate) fn pass_over(&mut self, (name, label): (&str, &str), slot: Slot, why: impl std::fmt::Display) {
-        self.passed_over.push(PassedOver { label: label.into(), text: format!("{name}: {why}"), slot });
+        self.passed_over.push(PassedOver { label: label.into(), text: describe_cause(name, &why), slot });
         self.skip(name, why);
     }
 

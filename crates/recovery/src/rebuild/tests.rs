@@ -224,7 +224,7 @@ async fn a_backup_that_names_no_cluster_neither_wins_nor_is_certain_unless_a_vot
         .says_with(true, &["no survivor has the keys", "nothing ties it"])
         .await;
     with(Scene::new().backup(&own, 2, None)).says(&["certain    nothing: the backup"]).await;
-    with(Scene::new()).says(&["make sure", "everything up to revision 3 "]).await;
+    with(Scene::new()).says(&["Make sure that it is the right one", "everything up to revision 3 "]).await;
     with(Scene::new().acceptor(&other, 1, 2)).says(&["everything up to revision 3 "]).await;
 }
 
@@ -268,7 +268,7 @@ async fn a_saved_recovery_is_only_as_certain_as_its_report_says() {
     assert!(refusal.is_err_and(|error| error.to_string().contains("format 2")));
 
     fs::write(&report, text.replace(r#""certain":1"#, r#""certain":2"#)).unwrap();
-    saved().says(&["are damaged", "certain    nothing: a recovery"]).await;
+    saved().says(&["last line is corrupt", "certain    nothing: a recovery"]).await;
 
     fs::write(&report, text.split_once("uncertain").unwrap().0).unwrap();
     saved().says(&unknown).await;
