@@ -44,12 +44,13 @@ pub(crate) async fn open_port(
         && let Some(why) = synod_link::lookup_failure(address, REPLY_TIMEOUT).await
     {
         bail!(
-            "cannot listen at {address}, because that name doesn't resolve ({why}); start it again once it does"
+            "cannot listen on {address}, because the name doesn't resolve: {why}\n\
+             hint: check DNS and /etc/hosts, then start the server again"
         );
     }
 
     let port = port.with_context(|| {
-        format!("cannot listen at {address}; {source} must name an address of this host, with a port that is free (`ss -ltnp`)")
+        format!("cannot listen on {address} ({source} must give an address of this host with a free port; `ss -ltnp` lists the ports in use)")
     })?;
     Ok(RolePort { port, roles })
 }

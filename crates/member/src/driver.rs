@@ -270,7 +270,7 @@ async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
         (Task::CallRoll, Server::Flags(member)) => {
             Box::pin(member.founder().call_roll(ROLL_CALL_TIMEOUT))
                 .await
-                .inspect(|why| info!("waits: {why}"));
+                .inspect(|why| info!(reason = %why, "the server is not ready yet"));
             return Ok(None);
         }
         (Task::Survey, Server::Flags(member)) => Event::Surveyed(Box::pin(member.survey()).await?),

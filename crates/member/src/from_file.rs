@@ -72,7 +72,7 @@ impl ServerPlan {
         })?;
 
         if let Err(error) = synod_link::certificate_expiry(&self.cluster, ClientId(0).into()) {
-            warn!(%error, "ignores heal_after, because replacing a disk needs client.pem");
+            warn!(%error, "ignoring heal_after, because replacing a disk requires client.pem");
             return None;
         }
         let address = self.cluster.address(role.node).unwrap_or(&role.listen);
@@ -130,7 +130,10 @@ impl FileServer {
 
         let mut needs_formation = plan.is_new_cluster;
         if needs_formation && let Some(copy) = healer.as_ref().and_then(|it| it.directory().last_corrupt()) {
-            info!("ignores --new-cluster, because {} shows that the cluster exists", copy.path.display());
+            info!(
+                directory = %copy.path.display(),
+                "ignoring --new-cluster, because an earlier acceptor directory shows that the cluster already exists"
+            );
             needs_formation = false;
         }
 

@@ -124,7 +124,7 @@ impl Healer {
             // A failure is harmless: a leftover marker has no effect on a disk that is in the
             // roster, and the next start removes it.
             let _ = self.on_disk(|it| it.remove_marker()).await;
-            info!("{} has replaced its disk, and votes again", self.id);
+            info!(acceptor = %self.id, "the acceptor has replaced its disk and is voting again");
         }
 
         let has_changed = self.compare_with_last_examination(disk, fingerprint);
@@ -165,7 +165,11 @@ impl Healer {
     pub(crate) async fn set_aside(&self, server: &Composition, label: Label, lost: DiskId) -> Result<()> {
         let now = host::unix_time();
         let path = self.on_disk(move |it| it.set_aside(label, lost, now)).await?;
-        warn!("{} starts with an empty directory; its old files are in {}", self.id, path.display());
+        warn!(
+            acceptor = %self.id,
+            old_files = %path.display(),
+            "moved the acceptor's files aside; starting it with an empty directory"
+        );
         if label == Label::Corrupt {
             let name = path.file_name().unwrap_or_default().display().to_string();
             server.roles().report_corruption(self.id.into(), name);
@@ -184,13 +188,21 @@ impl Healer {
         let lost = confirmation.disk();
         self.on_disk(move |it| it.write_marker(lost)).await?;
 
-        warn!("{} replaces its lost disk {lost}, because heal_after is set", self.id);
+        warn!(
+            acceptor = %self.id,
+            disk = %lost,
+            "the acceptor replaces its lost disk, because heal_after is set"
+        );
         let on_progress = |line: &str| {
             synod_console::still_starting();
             debug!("{line}");
         };
         if let Err(error) = confirmation.replace(on_progress).await {
-            warn!(%error, "{} hasn't replaced its disk yet, and tries again by itself", self.id);
+            warn!(
+                error = %error.to_string().lines().next().unwrap_or_default(),
+                acceptor = %self.id,
+                "failed to replace the acceptor's disk; retrying"
+            );
             // The leader makes only one membership change at a time. Pause before the next attempt,
             // so that the retries don't block a change that an operator has requested.
             sleep(JOIN_RETRY).await;

@@ -177,12 +177,16 @@ impl<'a> Member<'a> {
 
     async fn resume_home(&self, home: &Home) -> Result<()> {
         keep_etcd_out(&self.directory.member())?;
-        self.ports.on_starting(&home.path, "it loads its data, or waits for the other members").await
+        self.ports
+            .on_starting(&home.path, "the member is loading its data or waiting for the other members")
+            .await
     }
 
     async fn seeds_of_joiner(&self) -> Result<&Seeds> {
         let begin = || async {
-            let path = self.begin_home(self.directory.member(), "it waits for the other members").await?;
+            let path = self
+                .begin_home(self.directory.member(), "the member is waiting for the other members")
+                .await?;
             Seeds::of_joiner(self.config, path)
         };
         self.seeds.get_or_try_init(begin).await
@@ -214,7 +218,9 @@ impl<'a> Member<'a> {
             Origin::Flags => {
                 let record = Record::of_flags(config)?;
                 Home::create(
-                    self.begin_home(directory.member(), "it waits for the other members").await?.into(),
+                    self.begin_home(directory.member(), "the member is waiting for the other members")
+                        .await?
+                        .into(),
                     record,
                 )?
             }
@@ -235,7 +241,10 @@ impl<'a> Member<'a> {
             Origin::Load(source, begun) => {
                 let source = self.source.get_or_init(|| source);
                 let path = self
-                    .begin_home(directory.loading(), "it loads a new cluster, or waits for its other members")
+                    .begin_home(
+                        directory.loading(),
+                        "the member is loading the data of a new cluster or waiting for the other members",
+                    )
                     .await?;
                 match begun {
                     Some(home) => *home,
@@ -344,7 +353,10 @@ impl<'a> Member<'a> {
             && !self.has_directory_changed().await
             && let Err(error) = roles.update(|record| record.stage = stage).await
         {
-            warn!("cannot record why this member stops, so its next start has to find out again: {error:#}");
+            warn!(
+                error = %format_args!("{error:#}"),
+                "cannot record why this member is stopping; the next start will check again"
+            );
         }
     }
 

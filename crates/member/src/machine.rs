@@ -243,7 +243,7 @@ fn tasks<const N: usize>(tasks: [Task; N]) -> Vec<Action> {
 }
 
 fn warn_of_no_healing(why: &str) {
-    warn!("this member doesn't replace its disk, although heal_after is set: {why}");
+    warn!(reason = %why, "this member doesn't replace its disk, although heal_after is set");
 }
 
 impl Machine {
@@ -434,7 +434,7 @@ impl Machine {
 
     /// Starts the server again within this process, as a service manager would after an exit.
     fn reopen(&mut self) -> Vec<Action> {
-        info!("the data directory has changed, so this server reads it again");
+        info!("reloading the data directory, because it has changed");
         self.rejoin.reset_delay();
         if let Some(intent) = &mut self.intent {
             intent.has_waited = false;
@@ -672,7 +672,7 @@ impl Machine {
 
             // Any other cause, such as a rolled-back disk or another cluster's directory, needs an
             // operator.
-            warn_of_no_healing("its acceptor has stopped, but is neither empty nor corrupt");
+            warn_of_no_healing("the acceptor has stopped, but its directory is neither empty nor corrupt");
             self.state = State::Serving;
         }
 

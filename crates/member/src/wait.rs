@@ -26,7 +26,7 @@ const QUIET_TIME: Duration = Duration::from_secs(2);
 /// messages.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Wait {
-    #[error("a new cluster forms once all its members answer, and these don't: {}. To go on without them, {}", .0.join(", "), .1.worded(*.2))]
+    #[error("a new cluster needs all its members, and these don't answer: {}. To form it without them, {}", .0.join(", "), .1.worded(*.2))]
     SilentFounders(Vec<String>, Remedy<'static>, Deployment),
     #[error("all members need the same --initial-cluster, --max-request-bytes and kind of peer TLS: {0}")]
     OtherFlags(String),
@@ -36,34 +36,35 @@ pub(crate) enum Wait {
     StepRefused(String),
     #[error("the cluster is being formed")]
     Formation,
-    #[error("{}. Give it its own directory back, or {}", .0, Remedy::Replace(None).worded(*.1))]
+    #[error("{}. Restore this member's own data directory, or {}", .0, Remedy::Replace(None).worded(*.1))]
     Claimed(String, Deployment),
     #[error(
-        "this data directory is empty, but the member belongs to a cluster that has members outside --initial-cluster, so it \
-         forms no new cluster. Check that its volume is mounted. If the volume is lost, add a running member to \
-         --initial-cluster, and restart this member. To form a new, empty cluster instead, stop all old members, and restart \
-         this member"
+        "this data directory is empty, but this member belongs to an existing cluster with members that are \
+         not in --initial-cluster, so no new cluster is formed. Check that the volume is mounted. If the \
+         volume is lost, add a running member to --initial-cluster, and restart this member. To form a new, \
+         empty cluster instead, stop all old members, and restart this member"
     )]
     OtherMembers,
     #[error(
-        "all members of this cluster have empty data directories. Check that their volumes are mounted. Otherwise they form a \
-         new, empty cluster in {} s. To form it now, restart each member that logs this",
+        "all members of this cluster have empty data directories, and will form a new, empty cluster in {} \
+         s. Check that their volumes are mounted. To form the cluster now, restart each member that logs \
+         this message",
         .0.as_secs() + 1
     )]
     AllEmpty(Duration),
-    #[error("the members of --initial-cluster don't tell their cluster: {0}")]
+    #[error("cannot get the member list from the members in --initial-cluster: {0}")]
     SilentSeeds(String),
-    #[error("the members of --initial-cluster don't tell their cluster: no quorum answers")]
+    #[error("cannot get the member list from the members in --initial-cluster: no quorum answers")]
     SeedsWithoutQuorum,
-    #[error("{seed} refuses this member: {why}; a peer certificate must name the host of {url}")]
+    #[error("{seed} rejected this member: {why}. A peer certificate must name the host of {url}")]
     RefusedBySeed { seed: String, why: String, url: String },
     #[error("{} is still being written", .0.display())]
     Locked(PathBuf),
-    #[error("{0} loads the cluster")]
+    #[error("{0} is loading the data into the new cluster")]
     Load(String),
     #[error("the cluster hasn't recorded this member yet")]
     Unrecorded,
-    #[error("it catches up, or the leader doesn't reach its peer URL ({0})")]
+    #[error("this member is still catching up, or the leader doesn't reach its peer URL ({0})")]
     Unadmitted(String),
     #[error("the cluster has no leader, or no learner that has loaded its keys")]
     NoLeader,
@@ -71,15 +72,17 @@ pub(crate) enum Wait {
     Unhealthy(String),
     #[error("--quota-backend-bytes: {0}")]
     Quota(String),
-    #[error("its acceptor is loading its journal")]
+    #[error("this member's acceptor is loading its journal")]
     OwnAcceptor,
-    #[error("its acceptor is empty, and no other member reports a cluster")]
+    #[error("this member's acceptor is empty, and no other member reports a cluster")]
     Unformed,
-    #[error("this member's votes are missing: is its volume mounted? It replaces its disk in {} s, because heal_after is set", .0.as_secs() + 1)]
+    #[error("this member's votes are missing. Check that its volume is mounted. Because heal_after is set, the \
+     member will replace its disk in {} s", .0.as_secs() + 1)]
     HealDelay(Duration),
     #[error("this member can't replace its disk yet: {0}")]
     Obstacle(Obstacle),
-    #[error("this member can't replace its disk, because no quorum of the others answers. Keep every directory. If they can't come back, {}", Remedy::Recover.worded(*.0))]
+    #[error("this member can't replace its disk, because no quorum of the other members answers. Keep every data \
+     directory. If those members are permanently lost, {}", Remedy::Recover.worded(*.0))]
     NoQuorumToHeal(Deployment),
 }
 
@@ -116,7 +119,14 @@ impl Waiting {
         let waited = self.began.elapsed();
         if Instant::now() >= self.log_at {
             self.log_at = Instant::now() + ROUTINE_WAIT;
-            if waited < ROUTINE_WAIT { info!("waits: {why}") } else { warn!("waits: {why}") }
+
+            // An error's hint is on a line of its own, but a log entry must stay on one line.
+            let reason = why.to_string().replace('\n', "; ");
+            if waited < ROUTINE_WAIT {
+                info!(%reason, "the server is not ready yet");
+            } else {
+                warn!(%reason, "the server is not ready yet");
+            }
         }
 
         match why {

@@ -80,7 +80,8 @@ impl<'a> Founder<'a> {
         // prepared just afterwards. Warn only if a second query still finds an empty acceptor.
         if matches!(founding, Founding::Done) && has_empty && self.query_once().await.1 {
             warn!(
-                "forms no new cluster, because one exists; an empty acceptor doesn't vote, and `synod status` says what to do"
+                hint = "run `synod status` to see how to repair the empty acceptor",
+                "not forming a new cluster: one already exists, but has an empty acceptor that cannot vote"
             );
         }
         founding
@@ -145,14 +146,18 @@ impl<'a> Founder<'a> {
 
         match self.formation.step(&self.cluster, self.settings).await {
             Ok(Some(id)) if self.list.is_none() => {
-                info!(%id, "the cluster is formed, and serves an empty store; to restore a backup instead, do that before a client writes");
+                info!(
+                    %id,
+                    hint = "if you want to restore a backup, do so before any client writes",
+                    "formed a new cluster with an empty store"
+                );
                 Wait::Formation
             }
             Ok(_) => Wait::Formation,
             Err(error @ FormError::Mixed(_)) => Wait::Disagreement(error.to_string()),
             Err(FormError::Mismatch(error)) if self.list.is_some() => Wait::OtherFlags(error.to_string()),
             Err(FormError::LostDisk(empty)) if self.list.is_some() => {
-                Wait::StepRefused(format!("the cluster is formed already, but {empty} has an empty disk"))
+                Wait::StepRefused(format!("the cluster is already formed, but {empty} has an empty disk"))
             }
             Err(error) => Wait::StepRefused(error.to_string()),
         }

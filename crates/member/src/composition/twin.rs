@@ -40,8 +40,8 @@ pub(crate) fn listening_time(cluster: &Cluster) -> Duration {
 /// Evidence that a running cluster regards this empty server as one of its members.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{from} of a running cluster calls this member as one of its own, and this data directory is empty; no second cluster was \
-     formed beside {caller} (to begin anew, stop the other members first)"
+    "this data directory is empty, but {from} of the running cluster {caller} lists this server as a \
+     member, so no second cluster was formed (to create a new cluster, stop the other members first)"
 )]
 pub(crate) struct Claim {
     pub(crate) from: NodeId,

@@ -44,7 +44,7 @@ impl Directories {
         let directory = own.clone().or_else(|| Some(self.data.as_ref()?.join(node.to_string())));
         directory.ok_or_else(|| {
             Failure::configuration(format!(
-                "{node} needs --data-dir DIR (SYNOD_DATA_DIR); nothing was started"
+                "{node} needs a data directory\nhint: pass --data-dir DIR, or set SYNOD_DATA_DIR"
             ))
         })
     }
@@ -118,14 +118,16 @@ impl RoleFinder {
         let found = self.select()?;
         if let Some(fact) = unresolved(self.pending.values().map(String::as_str), |_| false) {
             warn!(
-                "{fact}; the server keeps trying, and starts any role or gateway that turns out to be this host's"
+                reason = %fact,
+                "cannot resolve all addresses in the cluster file; retrying, and starting any role or gateway that resolves to this host"
             );
         } else if found.gateway.is_none()
             && !self.cluster.gateways.is_empty()
             && !self.selection.names_gateway()
         {
             warn!(
-                "serves no etcd clients, since `gateways` in the cluster file lacks this host: add it there, or set --gateway none"
+                hint = "add this host to `gateways`, or pass --gateway none",
+                "this server serves no etcd clients, because `gateways` in the cluster file doesn't list this host"
             );
         }
         Ok(found)
@@ -184,7 +186,7 @@ impl RoleFinder {
             self.resolve_pending().await;
         }
         info!(
-            "another name has resolved to this host, so the server restarts with the roles that were missing"
+            "restarting with additional roles, because another name in the cluster file now resolves to this host"
         );
     }
 }

@@ -14,19 +14,19 @@ const NONE: &str = "none";
 /// The flags that say what this host runs.
 #[derive(Clone, Debug, Default, clap::Parser)]
 pub struct Selection {
-    /// Run the file's acceptor, proposer and learner with this id [default: those whose addresses
-    /// are this host's]
+    /// Run the acceptor, proposer and learner that have this ID in the cluster file [default: those
+    /// whose addresses belong to this host]
     #[arg(long, env = "SYNOD_ID", value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     id: Option<u16>,
     /// Run these roles instead, such as a5,p2,l2
     #[arg(long, env = "SYNOD_ROLES", value_name = "NAMES", value_delimiter = ',', value_parser = parse_node)]
     roles: Vec<NodeId>,
-    /// Where the roles listen, instead of the address that they share in the cluster file (in a
-    /// container: 0.0.0.0:7101). Roles that aren't in the file need it
+    /// Address to listen on, instead of the roles' shared address in the cluster file (in a
+    /// container: 0.0.0.0:7101). Required for roles that aren't in the file
     #[arg(long, env = "SYNOD_LISTEN", value_name = "ADDRESS")]
     listen: Option<String>,
-    /// Where etcd's clients connect, or `none` [default: this host's entry of `gateways` in the
-    /// cluster file]
+    /// Address on which to serve etcd clients, or `none` [default: this host's entry of `gateways`
+    /// in the cluster file]
     #[arg(long, env = "SYNOD_GATEWAY", value_name = "ADDRESS")]
     gateway: Option<String>,
 }
@@ -61,7 +61,6 @@ impl Selection {
         is_own: impl Fn(&str) -> bool,
         resolves: impl Fn(&str) -> bool,
     ) -> Result<(BTreeMap<NodeId, String>, Option<String>), Failure> {
-        let config_error = |text: String| Failure::configuration(format!("{text}; nothing was started"));
         let listed = BTreeMap::from_iter(cluster.nodes().chain(cluster.observers()));
 
         let mut nodes = self.roles.clone();
@@ -79,15 +78,15 @@ impl Selection {
         let addresses = BTreeSet::from_iter(nodes.iter().filter_map(|node| listed.get(node).copied()));
         if self.listen.is_some() && addresses.len() > 1 {
             let all = Vec::from_iter(addresses).join(", ");
-            return Err(config_error(format!(
-                "--listen needs roles that share one address, and these have {all}"
+            return Err(Failure::configuration(format!(
+                "cannot use --listen, because the selected roles don't share one address in the cluster file: {all}"
             )));
         }
 
         let mut roles = BTreeMap::new();
         for node in nodes {
             let address = self.listen().or(listed.get(&node).copied()).ok_or_else(|| {
-                config_error(format!("the cluster file has no {node}: correct --id or --roles, or set --listen for a new member"))
+                Failure::configuration(format!("the cluster file has no {node}\nhint: correct --id or --roles, or pass --listen if this is a new member"))
             })?;
             roles.insert(node, address.to_string());
         }
@@ -98,14 +97,14 @@ impl Selection {
 
         if roles.is_empty() && (gateway.is_none() || self.gateway.is_some()) {
             // A name may resolve later, so a restart may help. These errors therefore don't use
-            // `config_error`, whose exit code means that restarting is useless.
+            // `Failure::configuration`, whose exit code means that restarting is useless.
             if let Some(fact) = unresolved(listed.values().copied(), resolves) {
                 return Err(Failure::fatal(format!(
-                    "{fact}, and no other address in the cluster file is this host's; nothing was started: check DNS and /etc/hosts"
+                    "{fact}, and no other address in the cluster file belongs to this host\nhint: check DNS and /etc/hosts"
                 )));
             }
             return Err(Failure::fatal(
-                "no address in the cluster file is this host's; nothing was started: name its roles with --id or --roles",
+                "no address in the cluster file belongs to this host\nhint: select this host's roles with --id or --roles",
             ));
         }
         Ok((roles, gateway))

@@ -119,8 +119,8 @@ impl AcceptorDirectory {
         {
             ensure!(
                 now.abs_diff(last.time) >= MIN_INTERVAL,
-                "it was corrupt less than a day ago too, so the hardware may be failing (to allow another attempt, move {} \
-                 away and restart)",
+                "the acceptor's directory was also corrupt less than a day ago, so the hardware may be failing (to \
+                 allow another attempt, move {} away and restart the server)",
                 last.path.display()
             );
         }
@@ -133,14 +133,14 @@ impl AcceptorDirectory {
         aside.push(format!(".{word}-{}-{:016x}", now.as_secs(), lost.0));
         fs::rename(&own, &aside).with_context(|| {
             format!(
-                "cannot rename {}, which needs a writable parent and must not be a mount point",
+                "cannot rename {} (its parent must be writable, and it must not be a mount point)",
                 own.display()
             )
         })?;
 
         fs::create_dir(&own)
             .and_then(|()| fs::File::open(own.join(".."))?.sync_all())
-            .with_context(|| format!("cannot make the directory {}", own.display()))?;
+            .with_context(|| format!("cannot create the directory {}", own.display()))?;
         Ok(aside.into())
     }
 }
@@ -153,6 +153,11 @@ fn check_space(directory: &Path) -> Result<()> {
     let disk = rustix::fs::statvfs(directory)?;
     let free = disk.f_bavail * disk.f_frsize;
 
-    ensure!(free >= needed, "a new journal needs {needed} bytes of free space, and the disk has {free}");
+    ensure!(
+        free >= needed,
+        "a new journal needs {} MiB of free space, but the disk has only {} MiB",
+        needed.div_ceil(1 << 20),
+        free >> 20
+    );
     Ok(())
 }

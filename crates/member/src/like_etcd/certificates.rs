@@ -119,7 +119,7 @@ impl PeerSecurity {
         if let Some(flag) = restriction.or(flags.first_in_use(&IDENTITY_FLAGS)) {
             ensure!(
                 is_alone || !is_separate,
-                "a member that release 0.1.1 has made can't use etcd's peer certificates: leave --{flag} out"
+                "--{flag} is not supported for a member that was created by release 0.1.1"
             );
             ensure!(
                 is_alone,
@@ -135,9 +135,9 @@ impl PeerSecurity {
 
         if flags.peer_auto_tls.is_on() || has_https {
             let obstacle = if algorithms(flags)?.refuses_tls13 {
-                "peers without certificates of yours use TLS 1.3: leave --tls-max-version out"
+                "--tls-max-version must allow TLS 1.3, which members use when no peer certificates are given"
             } else if !flags.peer_auto_tls.is_on() && remote_url(list, number).is_some() {
-                "peers with https:// need --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or --peer-auto-tls"
+                "https:// peer URLs need either --peer-auto-tls, or --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
             } else {
                 return Ok(PeerSecurity::FromToken(
                     flags.initial_cluster_token.as_deref().unwrap_or_default().into(),
@@ -152,8 +152,9 @@ impl PeerSecurity {
         }
         match remote_url(list, number) {
             Some(url) if !is_alone => bail!(
-                "the member at {url} is on another host, and nothing is encrypted: use https:// and peer certificates; if you \
-                 trust everybody on that network, set SYNOD_INSECURE=true"
+                "the member at {url} is on another host, and traffic between members is not encrypted\n\
+                 hint: use https:// peer URLs with peer certificates, or set SYNOD_INSECURE=true if you trust \
+                 everyone on that network"
             ),
             Some(_) | None => Ok(PeerSecurity::OwnHost),
         }
@@ -169,9 +170,8 @@ impl PeerSecurity {
     pub(super) fn warn_of_forgery(&self) {
         if matches!(self, PeerSecurity::External(_)) && !self.has_authority() {
             warn!(
-                "peers can be forged, as in etcd: the system's authorities vouch for the hosts that this member dials, but whoever \
-                 reaches its peer URL can pose as a member, and read and change everything. Give all members --peer-trusted-ca-file. \
-                 Until then, the peers' authority must be among the system's, or in SSL_CERT_FILE or SSL_CERT_DIR"
+                hint = "set --peer-trusted-ca-file on all members; until then, the peers' CA must be in the system's trust store, SSL_CERT_FILE or SSL_CERT_DIR",
+                "peers can be forged, as in etcd: incoming peer connections are not authenticated, so anyone who reaches the peer URL can read and change all data"
             );
         }
     }
@@ -182,8 +182,9 @@ impl PeerSecurity {
         let is_closed = *self == PeerSecurity::Private && list.members.len() > 1;
         if is_closed {
             warn!(
-                "an added member can't join, since this one started alone without a way to verify peers, and lets none in: \
-                 restart it with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+                hint =
+                    "restart this member with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+                "an added member can't join, because this member was started without peer certificates and rejects all peers"
             );
         }
         is_closed
@@ -194,7 +195,7 @@ impl PeerSecurity {
         if let PeerSecurity::External(external) = self
             && let Some(defect) = external.defect_for_peers(address(&own.peer_urls[0]))
         {
-            bail!("other members can't accept the peer certificate {defect}");
+            bail!("the other members would reject the peer certificate {defect}");
         }
         Ok(())
     }
@@ -297,7 +298,7 @@ pub fn install_for_clients(flags: &Flags, directory: &Path) -> Result<()> {
 
 /// Writes a file into `directory` that refers to the operator's certificate files.
 fn refer_to(external: &ExternalCertificates, directory: &Path) -> Result<()> {
-    let text = external.text().context("the paths of certificates must be UTF-8")?;
+    let text = external.text().context("certificate paths must be valid UTF-8")?;
     write_private(&directory.join(ExternalCertificates::FILE), &text)
 }
 

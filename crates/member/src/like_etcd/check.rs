@@ -41,7 +41,11 @@ pub fn check(config: &MemberConfig) -> Result<Cluster> {
 
     let path = config.data_dir.join("member");
     let Membership { record, origin } = expected_membership(config, &path)?;
-    info!(members = record.known.list.members.len(), "checks the member {:?} {origin}", record.own().name);
+    info!(
+        members = record.known.list.members.len(),
+        name = %record.own().name,
+        "checking the configuration {origin}"
+    );
     check_member(config, path, record).with_context(|| format!("checked {origin}"))
 }
 
@@ -63,7 +67,10 @@ fn check_directory(path: &Path) -> Result<()> {
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
     ensure!(existing.is_dir(), "{} is not a directory", existing.display());
     if let Err(error) = access(existing, Access::WRITE_OK | Access::EXEC_OK) {
-        bail!("cannot write to {}: {error}; run the check as the user of the service", existing.display());
+        bail!(
+            "cannot write to {}: {error}\nhint: run the check as the user that runs the service",
+            existing.display()
+        );
     }
     refuse_native_data(path)
 }
@@ -82,7 +89,10 @@ fn expected_membership(config: &MemberConfig, member: &Path) -> Result<Membershi
         // The directory has etcd's files, but Synod can't load them as they are. That is normal
         // before a migration, so only warn, and take the members from those files.
         Err(why) => {
-            warn!("the data must be restored from a snapshot before Synod can start: {why:#}");
+            warn!(
+                reason = %format!("{why:#}").replace('\n', "; "),
+                "the data must be restored from a snapshot before Synod can start"
+            );
             let record = RestoredMember::predict(member, wal).and_then(record_of);
             return record.map(from_data).or_else(|why| assume_several_members(config, member, &why));
         }
@@ -105,9 +115,13 @@ fn expected_membership(config: &MemberConfig, member: &Path) -> Result<Membershi
 /// members from the flags. But etcd's cluster may have grown since the flags were written. So a
 /// single member is checked as if it had a peer, unless `--force-new-cluster` is set.
 fn assume_several_members(config: &MemberConfig, member: &Path, why: &anyhow::Error) -> Result<Membership> {
-    warn!("cannot take the members from {}: {why:#}", member.display());
+    warn!(
+        directory = %member.display(),
+        error = %format_args!("{why:#}"),
+        "cannot read the member list from etcd's files"
+    );
     let origin = format!(
-        "with the members in the flags, and as one of several, because those in {} are unknown",
+        "with the members in the flags, assuming that this member is one of several, because the member list in {} can't be read",
         member.display()
     );
 
@@ -144,7 +158,12 @@ fn check_ports(flags: &Flags, record: &Record) -> Result<()> {
         let by_address = BTreeMap::from_iter(urls.into_iter().map(|url| (plan::listen_address(&url), url)));
         for url in by_address.into_values() {
             if let Some(other) = bound.iter().find(|other| plan::share_port(other, &url)) {
-                bail!(flags.cite(flag, format!("--{flag}: {url} needs the same port as {other}")));
+                bail!(
+                    flags.cite(
+                        flag,
+                        format!("--{flag}: {url} conflicts with {other}, which uses the same port")
+                    )
+                );
             }
             bound.push(url);
         }
@@ -157,6 +176,9 @@ fn check_peer_certificates(security: &PeerSecurity, record: &Record) -> Result<(
     let Some(defect) = external.check_as_peer(address(&record.own().peer_urls[0]))? else { return Ok(()) };
 
     ensure!(record.is_sole_voter(), defect);
-    warn!("members that are added later will refuse the peer certificate {defect}");
+    warn!(
+        certificate = %defect,
+        "members that are added later will reject this member's peer certificate"
+    );
     Ok(())
 }

@@ -42,7 +42,8 @@ impl AutoCompaction {
             }
             Retention::Time(_) if counts_revisions()? => {
                 bail!(
-                    flags.cite("auto-compaction-retention", "--auto-compaction-retention: a duration is no number of revisions; use --auto-compaction-mode periodic")
+                    flags.cite("auto-compaction-retention", "--auto-compaction-retention is a duration, but revision mode needs a number of revisions; for a \
+                     duration, use --auto-compaction-mode periodic")
                 )
             }
             Retention::Time(time) => AutoCompaction::Periodic(time),

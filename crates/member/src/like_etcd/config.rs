@@ -62,7 +62,9 @@ impl MemberConfig {
         if let Some(ms @ 1..) = flags.election_timeout.or_warn(&mut warnings) {
             let used_ms = ms.clamp(MIN_ELECTION_MS, MAX_ELECTION_MS);
             if used_ms != ms {
-                let capped = format!("--election-timeout is capped: uses election_timeout_ms = {used_ms}");
+                let capped = format!(
+                    "--election-timeout is outside the supported range; using election_timeout_ms = {used_ms}"
+                );
                 warnings.push(flags.cite("election-timeout", capped));
             }
 
@@ -147,15 +149,18 @@ impl MemberConfig {
     /// Logs the flags that are ignored, and the flags that are a security risk.
     pub(crate) fn warn(&self) {
         self.warnings.iter().for_each(|warning| warn!("{warning}"));
-        self.flags.meaningless.iter().for_each(|(name, why)| info!("--{name} has no meaning here. {why}"));
+        self.flags
+            .meaningless
+            .iter()
+            .for_each(|(name, why)| info!("ignoring --{name}, which does not apply to Synod. {why}"));
         if let Some(url) = plan::exposed_url(&self.flags) {
             warn!(
-                "other hosts can reach {url}, and it isn't encrypted: whoever is on that network can read values and passwords, and \
-                 pose as a member at a peer URL without certificates"
+                %url,
+                "a URL that other hosts can reach isn't encrypted: anyone on that network can read values and passwords, and can impersonate a member at a peer URL without certificates"
             );
         } else if self.flags.insecure.is_on() {
             warn!(
-                "--insecure: whoever reaches a peer URL without certificates can pose as a member, and read and change everything"
+                "--insecure is set: anyone who reaches a peer URL without certificates can impersonate a member, and read and change all data"
             );
         }
     }
@@ -187,7 +192,7 @@ fn warning_of_ignored(
     }
 
     (!others.is_empty()).then(|| {
-        format!("ignores these variables, because etcd mode doesn't have them or a flag overrides them: {others:?}")
+        format!("ignoring environment variables that etcd mode doesn't support or that a flag overrides: {others:?}")
     })
 }
 

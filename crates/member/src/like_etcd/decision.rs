@@ -102,11 +102,11 @@ impl Intent {
     /// waits. `None` if the report shows no such obstacle.
     pub(crate) fn obstacle_to_rejoining(&self, own: &Entry, report: &Report) -> Option<&'static str> {
         if own.name != self.name {
-            Some("the member at its peer URL has another name")
+            Some("the cluster lists a member with a different name at this peer URL")
         } else if report.is_running_elsewhere {
-            Some("another process runs as this member at its peer URL")
+            Some("another process is already running as this member at its peer URL")
         } else if !report.known.can_replace_disk_of(own) {
-            Some("that needs cluster version 6, and at least two other voters")
+            Some("replacing a disk requires cluster version 6 and at least two other voting members")
         } else {
             None
         }

@@ -75,8 +75,8 @@ pub(super) fn refuse_native_data(path: &Path) -> Result<()> {
     };
     ensure!(
         !is_foreign,
-        "{} has the data of a server that runs from a cluster file; nothing was changed: start it without etcd's flags, or \
-             choose another --data-dir",
+        "{} contains the data of a server that was started with a cluster file; nothing was changed\n\
+         hint: start the server without etcd's flags, or choose another --data-dir",
         path.display()
     );
     Ok(())
@@ -99,7 +99,7 @@ impl DataDirectory {
         let lock = local_cluster::claim(&path).with_context(|| format!("cannot open {}", path.display()))?;
         let lock = lock
             .map(LockedFile)
-            .with_context(|| format!("another member runs in {}: stop it first", path.display()))?;
+            .with_context(|| format!("another member is already running in {}\nhint: stop that member first, or choose another --data-dir", path.display()))?;
 
         refuse_native_data(&path)?;
         Ok(DataDirectory { path, lock })
@@ -167,7 +167,8 @@ impl DataDirectory {
             Some(record) if record.known.cluster.is_none() && self.is_legacy() => Content::HidesLegacy,
             Some(record) => Content::Home(Home::new(member, record).into()),
             None if !roles_in(&member).is_empty() => Content::Unreadable(
-                without_record(format!("{} has data, but no {RECORD_FILE}", member.display())).into(),
+                without_record(format!("{} contains data, but {RECORD_FILE} is missing", member.display()))
+                    .into(),
             ),
             None if self.is_legacy() => Content::Home(legacy::open(config, &self.path)?.into()),
             None => Content::Nothing,
@@ -196,7 +197,7 @@ impl DataDirectory {
 
     pub(crate) fn set_aside(&self, directory: &Path, label: &str) -> Result<()> {
         let to = self.unused_name(label);
-        info!("renames {} to {}", directory.display(), to.display());
+        info!(from = %directory.display(), to = %to.display(), "moving a directory aside");
         rename(directory, &to)
     }
 
@@ -215,7 +216,7 @@ impl DataDirectory {
             [(&self.path, self.is_legacy()), (&member, is_etcds && member.join(CLUSTER_FILE).exists())];
         for (home, _) in mixed.into_iter().filter(|(_, has_state)| *has_state) {
             let aside = self.unused_name("replaced");
-            info!("moves the state in {} to {}", home.display(), aside.display());
+            info!(from = %home.display(), to = %aside.display(), "moving the previous state aside");
             make_directory(&aside)?;
             for name in roles_in(home).iter().map(String::as_str).chain(OWN_FILES) {
                 if home.join(name).exists() {

@@ -27,7 +27,7 @@ const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
 /// A limit far above the size of any record in a freshly restored WAL.
 const MAX_RECORD_BYTES: u64 = 1 << 20;
-const HAS_SERVED: &str = "etcd has served from it, so its last writes may be only in its WAL";
+const HAS_SERVED: &str = "etcd has served from this directory, so the latest writes may be only in the WAL";
 
 #[derive(Message)]
 struct WalRecord {
@@ -72,7 +72,7 @@ struct AddedMember {
 /// Parses the JSON in which etcd stores a member's ID, name and peer URLs.
 fn parse_member(json: &[u8]) -> Result<Entry> {
     let AddedMember { id, name, peer_urls } = serde_json::from_slice(json)?;
-    ensure!(!peer_urls.is_empty(), "one of its members has no URL");
+    ensure!(!peer_urls.is_empty(), "a member in etcd's member list has no peer URL");
     Ok(Entry { id, name, peer_urls, ..Entry::default() })
 }
 
@@ -114,9 +114,10 @@ impl RestoredMember {
         let restored = RestoredMember::read_files(member, &wal_directory(member, wal));
         restored.map(Some).map_err(|why| {
             let text = format!(
-                "{} has files of etcd's that can't be loaded: {why:#}. Nothing was changed. Take a snapshot of the running etcd with \
-                 `etcdctl snapshot save FILE`. Then, on each member, move that directory away, and put one in its place that \
-                 `etcdutl snapshot restore FILE --data-dir DIR --name ... --initial-cluster ... --initial-advertise-peer-urls ...` has made",
+                "cannot load etcd's files in {}: {why:#}. Nothing was changed.\n\
+                 hint: take a snapshot of the running etcd with `etcdctl snapshot save FILE`. Then, on each member, \
+                 move the data directory away and recreate it with `etcdutl snapshot restore FILE --data-dir DIR \
+                 --name ... --initial-cluster ... --initial-advertise-peer-urls ...`",
                 member.display()
             );
             Failure::data(text).into()
@@ -127,7 +128,8 @@ impl RestoredMember {
     /// from. `--check-config` uses them to predict the result of a restore with the same members.
     /// The other fields of the result are empty.
     pub(super) fn predict(member: &Path, wal: Option<&str>) -> Result<RestoredMember> {
-        let Metadata { member_id, cluster_id } = read_ids(&wal_directory(member, wal)).context("its WAL")?;
+        let Metadata { member_id, cluster_id } =
+            read_ids(&wal_directory(member, wal)).context("cannot read etcd's WAL")?;
         let listed = etcd_members(&member.join("snap/db")).context("snap/db")?;
         let members = listed.iter().map(|json| parse_member(json)).collect::<Result<Vec<_>>>()?;
 
@@ -136,7 +138,10 @@ impl RestoredMember {
     }
 
     fn read_files(member: &Path, wal: &Path) -> Result<RestoredMember> {
-        ensure!(!member.join("member").exists(), "a second `member` was moved into it, and not in its place");
+        ensure!(
+            !member.join("member").exists(),
+            "it contains a nested `member` directory, which should have replaced it"
+        );
         let database = member.join("snap/db");
         let file = fs::metadata(&database).context("snap/db")?;
         let fingerprint = format!("{} bytes at {}.{}", file.len(), file.mtime(), file.mtime_nsec());
@@ -147,7 +152,7 @@ impl RestoredMember {
             ensure!(path.extension() != Some("wal".as_ref()) || path.ends_with(FIRST_WAL), HAS_SERVED);
         }
 
-        let mut input = BufReader::new(File::open(wal.join(FIRST_WAL)).context("its WAL")?);
+        let mut input = BufReader::new(File::open(wal.join(FIRST_WAL)).context("cannot read etcd's WAL")?);
         while let Some(record) = next_record(&mut input)? {
             if record.kind == METADATA {
                 Metadata { member_id: restored.member_id, cluster_id: restored.cluster_id } =
@@ -174,9 +179,9 @@ impl RestoredMember {
 fn read_ids(wal: &Path) -> Result<Metadata> {
     let files = fs::read_dir(wal)?.flatten().map(|file| file.path());
     let newest = files.filter(|path| path.extension() == Some("wal".as_ref())).max();
-    let mut input = BufReader::new(File::open(newest.context("it has no file")?)?);
+    let mut input = BufReader::new(File::open(newest.context("the WAL directory has no .wal file")?)?);
     loop {
-        let record = next_record(&mut input)?.context("it has no member ID")?;
+        let record = next_record(&mut input)?.context("the WAL has no member ID")?;
         if record.kind == METADATA {
             return Ok(Metadata::decode(&*record.data)?);
         }
@@ -199,8 +204,8 @@ fn next_record(input: &mut impl Read) -> Result<Option<WalRecord>> {
         return Ok(None);
     }
 
-    ensure!(length <= MAX_RECORD_BYTES, "its WAL is damaged, or {HAS_SERVED}");
+    ensure!(length <= MAX_RECORD_BYTES, "etcd's WAL is corrupt, or {HAS_SERVED}");
     let mut frame = vec![0; length as usize + padding];
-    input.read_exact(&mut frame).context("its WAL is cut")?;
-    Ok(Some(WalRecord::decode(&frame[..length as usize]).context("its WAL is damaged")?))
+    input.read_exact(&mut frame).context("etcd's WAL is truncated")?;
+    Ok(Some(WalRecord::decode(&frame[..length as usize]).context("etcd's WAL is corrupt")?))
 }

@@ -20,7 +20,7 @@ pub(super) fn make_directory(path: &Path) -> Result<()> {
     }
     path.parent().map_or(Ok(()), make_directory)?;
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path).and_then(|()| sync_parent(path));
-    crash_point(made).with_context(|| format!("cannot make the directory {}", path.display()))
+    crash_point(made).with_context(|| format!("cannot create the directory {}", path.display()))
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {

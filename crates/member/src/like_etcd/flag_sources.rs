@@ -92,7 +92,7 @@ impl FlagTexts {
                 // exact value `true` enables it, and a value such as `1` doesn't.
                 None if variable == "SYNOD_INSECURE" && !is_off(&value) => {
                     warnings.push(format!(
-                        "ignores SYNOD_INSECURE={:?}: only `true` switches it on",
+                        "ignoring SYNOD_INSECURE={:?}: only the value `true` enables it",
                         excerpt(&value)
                     ));
                 }
@@ -102,7 +102,11 @@ impl FlagTexts {
 
         let mut arguments = arguments.iter().peekable();
         while let Some(argument) = arguments.next() {
-            ensure!(argument.starts_with('-'), "{:?} is no flag; --help lists them", excerpt(argument));
+            ensure!(
+                argument.starts_with('-'),
+                "unexpected argument {:?}\nhint: --help lists the flags",
+                excerpt(argument)
+            );
             let flag = argument.trim_start_matches('-');
             let is_value = |next: &&String| !next.starts_with('-') || next.parse::<i64>().is_ok();
             if let Some((key, value)) = argument.split_once('=') {
@@ -126,12 +130,12 @@ impl FlagTexts {
             for (name, Setting { text, written, .. }) in &lost {
                 ensure!(
                     !is_security_flag(name, text),
-                    "{written} has no effect beside --config-file: put it into {path}"
+                    "{written} has no effect when --config-file is given\nhint: move the setting into {path}"
                 );
             }
             if !lost.is_empty() {
                 warnings.push(format!(
-                    "as etcd does, ignores these flags beside --config-file: {:?}",
+                    "ignoring these flags because --config-file is given, as etcd does: {:?}",
                     lost.keys()
                 ));
             }
@@ -141,7 +145,7 @@ impl FlagTexts {
             let Setting { text: value, written, .. } = setting;
             if let Some(other) = flags.same_protection(name, value) {
                 warnings.push(format!(
-                    "ignores the obsolete setting {written}, because {other} gives the same protection"
+                    "ignoring the obsolete setting {written}, because {other} gives the same protection"
                 ));
                 continue;
             }
@@ -161,11 +165,11 @@ impl FlagTexts {
                     *treatment != Treatment::Refused,
                     "--{name} is not supported. {text} (from {written})"
                 );
-                warnings.push(format!("doesn't obey --{name}. {text}"));
+                warnings.push(format!("ignoring the unsupported flag --{name}. {text}"));
             }
         }
         if !unknown.is_empty() {
-            warnings.push(format!("ignores what is no flag of etcd's: {unknown:?}"));
+            warnings.push(format!("ignoring settings that are not etcd flags: {unknown:?}"));
         }
         Ok((flags, warnings))
     }
@@ -210,7 +214,7 @@ impl FlagTexts {
     fn parse_file(text: &str, warnings: &mut Vec<String>) -> Result<FlagTexts> {
         let yaml::Document { settings, ignored_line } = yaml::parse(text)?;
         warnings.extend(ignored_line.map(|line| {
-            format!("as etcd does, reads only the config file's first document, and ignores the rest from line {line} on")
+            format!("ignoring the config file from line {line} on: as in etcd, only the first YAML document is read")
         }));
 
         let mut flags = FlagTexts::default();
@@ -229,7 +233,7 @@ impl FlagTexts {
                 flags.set_from_file(&name, key, node);
             } else if has_security_word(&name) {
                 warnings.push(format!(
-                    "{key:?} in the config file is no setting, and counts only through its aliases"
+                    "{key:?} in the config file is not a setting, and takes effect only where a YAML alias refers to it"
                 ));
             }
         }
@@ -281,8 +285,9 @@ impl FlagTexts {
         let nodes = settings.iter().filter(|(key, _)| key.eq_ignore_ascii_case(flag));
         if let Some(former) = nodes.flat_map(|(_, node)| node.conversions()).find(|text| has_data(text)) {
             bail!(
-                "{written} leads to an empty data directory, but release 0.1.5 read it as {former}, and {former}{suffix} has \
-                 data: write `{flag}: \"{former}\"` to keep that data, or put the value in quotation marks to start without it"
+                "{written} refers to an empty data directory, but release 0.1.5 read the value as {former}, and \
+                 {former}{suffix} contains data\n\
+                 hint: write `{flag}: \"{former}\"` to keep that data, or quote the current value to start without it"
             );
         }
         Ok(())
@@ -374,7 +379,7 @@ fn check_unknown(name: &str, Setting { text, written, .. }: &Setting) -> Result<
             None => "see --help".into(),
         };
         bail!(
-            "{written} is not supported, and ignoring it could let in clients that it should block: {advice}"
+            "{written} is not supported, and ignoring it could let in clients that it should block\nhint: {advice}"
         );
     }
 
@@ -385,7 +390,7 @@ fn check_unknown(name: &str, Setting { text, written, .. }: &Setting) -> Result<
     ensure!(!must_be_exact || is_off(text), "{written} is misspelled: the flag is --{usual}");
     ensure!(
         !is_refused(&usual) || is_off(text),
-        "{written} is not supported: name all members with --initial-cluster"
+        "{written} is not supported\nhint: list all members in --initial-cluster"
     );
     Ok(())
 }
@@ -497,7 +502,7 @@ mod tests {
             assert!(read(line).unwrap_err().to_string().contains("let in"), "{line}");
         }
         assert!(
-            read("--config-file /dev/null --client-cert-auth").unwrap_err().to_string().contains("beside")
+            read("--config-file /dev/null --client-cert-auth").unwrap_err().to_string().contains("no effect")
         );
         read("ETCD_ROOT_PASSWORD=x --auth-token simple --tls-min-version TLS1.2 --initial-cluster-token t --log-level info")
             .unwrap();

@@ -291,28 +291,27 @@ table! {
         "warning-unary-request-duration" => warning_unary_request_duration: Tolerated<Duration>,
     } "Slower requests are logged. If both are given, the lower one applies. The default is 300ms.";
     Refused ["discovery discovery-srv discovery-token discovery-endpoints proxy"]
-        "Without it this member would be a cluster of its own: name all members with `--initial-cluster` \
-         instead.";
+        "Ignoring it would make this member form its own cluster. List all members in `--initial-cluster` instead.";
     Refused ["ca-file peer-ca-file"]
-        "Whom it keeps out would be let in: use `--trusted-ca-file` or `--peer-trusted-ca-file` instead.";
+        "Ignoring it would let in clients that it should block. Use `--trusted-ca-file` or `--peer-trusted-ca-file` instead.";
     Warned ["heartbeat-interval"]
-        "A heartbeat is sent six times a second, or in each shorter election timeout.";
+        "Heartbeats are sent six times per second, or six times per election timeout if that is shorter.";
     Warned ["raft-read-timeout raft-write-timeout"]
         "Members ping each other, and derive their timeouts from the round trips.";
     Warned ["grpc-keepalive-min-time"]
         "Clients may send pings at any rate.";
     Warned {
         "wal-dir" => wal_dir: Option<String>,
-    } "The journal stays in the data directory, so put that on the fast disk. Only the WAL of a restore \
-       is read here.";
+    } "The journal is always in the data directory, so put that on the fast disk. The flag is used only to \
+     read the WAL of a restored snapshot.";
     Warned ["unsafe-no-fsync"]
-        "Every vote is synced.";
+        "Every vote is always synced to disk.";
     Warned ["bcrypt-cost"]
-        "Passwords' hashes have a fixed cost.";
+        "Password hashes have a fixed cost.";
     Warned ["socket-reuse-port"]
-        "Each port belongs to one process.";
+        "Ports cannot be shared between processes.";
     Warned ["memory-mlock"]
-        "Memory isn't locked, so switch swapping off instead.";
+        "Synod does not lock its memory. Disable swap instead.";
     Warned ["enable-v2 enable-v2v3"]
         "There is no v2 API.";
     Warned ["enable-pprof enable-distributed-tracing"]
@@ -320,44 +319,44 @@ table! {
     Warned ["debug log-package-levels"]
         "`SYNOD_LOG` sets the levels of Synod's modules.";
     Warned ["feature-gates"]
-        "etcd's gates switch parts that Synod doesn't have, or always has.";
+        "etcd's feature gates control features that Synod either lacks or always enables.";
     AlwaysOn ["strict-reconfig-check pre-vote"]
-        "Changes of members are always checked for a quorum, and elections always begin with a pre-vote.";
+        "Membership changes are always checked for a quorum, and elections always begin with a pre-vote.";
     Meaningless ["socket-reuse-address"]
-        "A port can always be opened again at once.";
+        "A port can always be reused immediately after a restart.";
     Meaningless ["initial-election-tick-advance"]
-        "Elections don't count ticks.";
+        "Election timeouts are not measured in ticks.";
     Meaningless ["client-cert-file client-key-file"]
-        "JSON calls need no connection of the member to itself.";
+        "The JSON API does not connect to the member's own gRPC port.";
     Meaningless ["self-signed-cert-validity"]
-        "Nobody verifies generated certificates, and each start makes new ones.";
+        "Generated certificates are not verified, and are recreated at each start.";
     Meaningless ["logger metrics"]
         "There is one logger, and one set of metrics, with histograms.";
     Meaningless ["snapshot-count snapshot-catchup-entries snapshot-catch-up-entries max-snapshots max-wals"]
-        "Checkpoints and log truncation go by bytes.";
+        "Checkpoints and log truncation are triggered by size in bytes.";
     Meaningless ["backend-batch-interval backend-batch-limit backend-bbolt-freelist-type \
          bootstrap-defrag-threshold-megabytes stop-grpc-service-on-defrag txn-mode-write-with-shared-buffer \
          compaction-batch-limit compaction-sleep-interval"]
-        "There is no bbolt.";
+        "Synod does not use bbolt.";
     Meaningless ["initial-corrupt-check corrupt-check-time compact-hash-check-enabled compact-hash-check-time"]
-        "Learners compare their states all the time.";
+        "Learners compare their state hashes continuously.";
     Meaningless ["enable-lease-checkpoint enable-lease-checkpoint-persist"]
-        "Learners time the leases, and not the leader.";
+        "Lease expiry is tracked by the learners, not by the leader.";
     Meaningless ["downgrade-check-time next-cluster-version-compatible v2-deprecation"]
-        "They concern etcd's own releases.";
+        "The flag applies only to etcd's own releases.";
     Meaningless ["distributed-tracing-address distributed-tracing-instance-id distributed-tracing-sampling-rate \
          distributed-tracing-service-name"]
-        "They only tune tracing.";
+        "The flag configures tracing, which Synod does not support.";
     Meaningless ["discovery-cacert discovery-cert discovery-dial-timeout discovery-fallback \
          discovery-insecure-skip-tls-verify discovery-insecure-transport discovery-keepalive-time \
          discovery-keepalive-timeout discovery-key discovery-password discovery-proxy \
          discovery-request-timeout discovery-srv-name discovery-user proxy-dial-timeout proxy-failure-wait \
          proxy-read-timeout proxy-refresh-interval proxy-write-timeout"]
-        "They only tune discovery and the proxy.";
+        "The flag configures discovery or the proxy, which Synod does not support.";
     Meaningless ["cluster-active-size cluster-remove-delay cluster-sync-interval config force max-result-buffer \
          max-retry-attempts peer-heartbeat-interval peer-election-timeout retry-interval snapshot v vv \
          test.coverprofile test.outputdir"]
-        "etcd ignores them too.";
+        "etcd ignores the flag too.";
 }
 
 #[test]

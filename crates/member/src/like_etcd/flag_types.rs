@@ -71,7 +71,7 @@ pub(super) struct Given<'a> {
 impl Given<'_> {
     fn bad(self, mut why: String) -> BadValue {
         if inside_quotes(self.text).is_some() {
-            why += "; its quotation marks have reached the program, so leave them out";
+            why += "; remove the quotation marks, which were passed as part of the value";
         }
         BadValue { flag: self.flag, why, written: self.written.clone() }
     }
@@ -282,7 +282,11 @@ impl FlagType for NeededUrls {
 
     fn parse(given: Given<'_>) -> Result<Self, BadValue> {
         let Urls(urls) = Urls::parse(given)?;
-        if urls.is_empty() { Err(given.bad("it names no URL".into())) } else { Ok(NeededUrls(Some(urls))) }
+        if urls.is_empty() {
+            Err(given.bad("the value names no URL".into()))
+        } else {
+            Ok(NeededUrls(Some(urls)))
+        }
     }
 }
 
@@ -295,7 +299,7 @@ impl FlagType for Vec<Entry> {
         let mut members: Vec<Entry> = Vec::new();
         for member in items(given.text) {
             let malformed =
-                || given.bad(format!("{:?} isn't like name=http://127.0.0.1:2380", excerpt(member)));
+                || given.bad(format!("{:?} is not of the form name=http://127.0.0.1:2380", excerpt(member)));
             let (name, raw_url) = member.split_once('=').ok_or_else(malformed)?;
             let url = url(raw_url).map_err(|_| malformed())?;
 
@@ -344,7 +348,7 @@ impl FlagType for CipherSuites {
 
     fn parse(given: Given<'_>) -> Result<Self, BadValue> {
         match items(given.text).find(|name| !ExternalCertificates::is_cipher_suite(name)) {
-            Some(unknown) => Err(given.bad(format!("there is no {:?}", excerpt(unknown)))),
+            Some(unknown) => Err(given.bad(format!("unknown cipher suite {:?}", excerpt(unknown)))),
             None => FlagType::parse(given).map(CipherSuites),
         }
     }

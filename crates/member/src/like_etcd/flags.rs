@@ -28,7 +28,7 @@ impl Flags {
         for (flag, text) in [("name", &flags.name), ("data-dir", &flags.data_dir)] {
             if text.as_deref().and_then(inside_quotes).is_some() {
                 warnings
-                    .push(format!("--{flag} has quotation marks, which count as a part of it, as in etcd"));
+                    .push(format!("the value of --{flag} has quotation marks, which are treated as part of the value, as in etcd"));
             }
         }
         Ok((flags, warnings))
@@ -76,8 +76,9 @@ impl Flags {
             let was_misread = is_off(text) && !is_plain_false(text);
             ensure!(
                 !(was_misread && would_protect),
-                self.cite(flag, format!("--{flag}: {text:?} would switch off a protection that release 0.1.3 has on with this value. Write true to keep \
-                 it, or false without quotation marks and spaces to do without it"))
+                self.cite(flag, format!("--{flag}: {text:?} is ambiguous: release 0.1.3 read it as true, and reading it as false would \
+                 disable a protection. Write true to keep the protection, or false without quotation marks or spaces \
+                 to disable it"))
             );
         }
         Ok(())

@@ -70,9 +70,10 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(300);
 
 const HAS_NO_KEY: &str =
-    "it has no current member's key, and no client port is open to it without a certificate";
-const NEEDS_LOGIN: &str = "it has no current member's key, and logins are on";
-const UNCONFIRMED: &str = "its key's member isn't known, or doesn't confirm that key at its peer URL";
+    "the client has no key of a current member, and no client port admits it without a certificate";
+const NEEDS_LOGIN: &str = "the client has no key of a current member, and authentication is enabled";
+const UNCONFIRMED: &str =
+    "the client's key belongs to an unknown member, or that member did not confirm the key at its peer URL";
 
 /// The basis on which a caller's access was determined.
 #[derive(Clone, Debug)]
@@ -383,7 +384,7 @@ impl PeerGate {
         let ended = admitted.iter().zip(verdicts).filter(|(_, holds)| !holds);
         let count = ended.inspect(|((caller, _), _)| caller.evidence.disconnect()).count();
         if count > 0 {
-            info!(count, "closed connections at the peer port whose rights have changed");
+            info!(count, "closed connections at the peer port whose permissions have changed");
         }
     }
 
@@ -396,8 +397,8 @@ impl PeerGate {
             if !has_warned && self.awaits_upgrade() {
                 has_warned = true;
                 warn!(
-                    "whoever reaches the peer port has an operator's rights, whatever the client ports ask for. That ends at cluster \
-                     version 5: once all members run this release, run `synod admin upgrade`"
+                    hint = "run `synod admin upgrade` once all members run this release",
+                    "below cluster version 5, anyone who reaches the peer port has operator permissions, even if the client ports require authentication"
                 );
             }
             self.close_outdated().await;

@@ -151,8 +151,10 @@ impl From<Stage> for StageFields {
 pub(crate) fn without_record(what: String) -> Failure {
     let replace = Remedy::Replace(None).worded(Deployment::LikeEtcd);
     Failure::data(format!(
-        "{what}; nothing was changed. Check the mount first, and put that file back if you can. If the other members serve, {replace}. If they are \
-         gone for good, `synod --cluster DIR/member/cluster.toml admin recover --save FILE DIR/member` reads it"
+        "{what}; nothing was changed\n\
+         hint: check the mount first, and restore that file if you can. Otherwise, if the other members \
+         serve requests, {replace}. If they are permanently lost, rescue the data with `synod --cluster \
+         DIR/member/cluster.toml admin recover --save FILE DIR/member`"
     ))
 }
 
@@ -201,10 +203,14 @@ impl Record {
             read => read.with_context(|| format!("cannot read {}", path.display()))?,
         };
 
-        let damaged = || without_record(format!("{} is damaged", path.display()));
+        let damaged = || without_record(format!("{} is corrupt", path.display()));
         ensure!(is_intact(&text), damaged());
         let record: Record = serde_json::from_slice(&text).with_context(damaged)?;
-        ensure!(record.format <= FORMAT, "{} is of a newer release: start that one", path.display());
+        ensure!(
+            record.format <= FORMAT,
+            "{} was written by a newer release of Synod\nhint: start this member with that release",
+            path.display()
+        );
         record.known.list.by_number(record.number).with_context(damaged)?;
         Ok(Some(record))
     }
@@ -270,7 +276,8 @@ impl Home {
         // Only warn if the write fails, because a full disk must not prevent the start.
         if let Err(error) = write_private(&path, &key.text()) {
             warn!(
-                "until the next start, this member's cluster file gives the `synod` command no rights: {error:#}"
+                error = %format_args!("{error:#}"),
+                "cannot write the operator key; until the next start, the `synod` command gets no operator permissions from this member's cluster file"
             );
         }
         key
@@ -303,7 +310,7 @@ impl Home {
         let is_corrupt = fs::read(&path).is_ok_and(|file| !is_intact(&file));
         if is_corrupt {
             self.save_record()?;
-            warn!("{} was corrupt, and has been rewritten from memory", path.display());
+            warn!(file = %path.display(), "a corrupt file has been rewritten from memory");
         }
         Ok(is_corrupt)
     }

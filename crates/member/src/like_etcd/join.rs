@@ -27,7 +27,7 @@ use crate::wait::Wait;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) const NO_SEEDS: &str =
-    "--initial-cluster-state existing joins a running cluster: name its members in --initial-cluster";
+    "--initial-cluster-state existing requires the members of the running cluster in --initial-cluster";
 
 /// The other members of `--initial-cluster`, and how to connect to them.
 pub(super) struct Seeds {
@@ -127,7 +127,7 @@ pub(super) async fn first_report(
     let seeds = BTreeSet::from_iter(urls.map(|url| address(url).to_string()).chain(earlier));
 
     let asked = Vec::from_iter(seeds.iter().map(|seed| Box::pin(ask(file, seed, &expected))));
-    Ok(timeout(TIMEOUT, select_ok(asked)).await.context("none answers")??.0)
+    Ok(timeout(TIMEOUT, select_ok(asked)).await.context("no member answers")??.0)
 }
 
 /// Queries the `reported` cluster for its newest member list, on behalf of a member without data
@@ -172,7 +172,7 @@ async fn ask(
     let reported = synod_link::members_at(file, seed, ClientId(host::random()))
         .await
         .with_context(|| seed.to_string())?;
-    let reported = reported.with_context(|| format!("{seed} is in no cluster yet"))?;
+    let reported = reported.with_context(|| format!("{seed} has not joined a cluster yet"))?;
 
     if !expected(&MemberList::of(&reported.rosters.now).unwrap_or_default()) {
         sleep_until(synod_link::last_call(began)).await;

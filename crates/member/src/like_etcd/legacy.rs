@@ -103,7 +103,7 @@ fn first_record(config: &MemberConfig, path: &Path) -> Result<Record> {
         position(&list, &plan::peer_urls(&config.flags)[0]).or((list.members.len() == 1).then_some(0));
     let index = list.members.iter().position(has_data).or(by_url);
     let index = index.context(
-        "the cluster in --data-dir has no member at this peer URL: name its members with --initial-cluster",
+        "the cluster in --data-dir has no member with this peer URL\nhint: list the cluster's members in --initial-cluster",
     )?;
 
     let number = list.members[index].number;

@@ -153,7 +153,8 @@ fn examine_snapshot(database: &Path, value_bytes: u64) -> Result<(u128, Vec<Clus
     let verified = reader.finish()?;
     if verified.longest_value > value_bytes {
         bail!(
-            "it has a value of {} bytes, and the limit is {value_bytes}: --max-request-bytes raises that up to 4 MiB",
+            "the snapshot has a value of {} bytes, but the limit is {value_bytes} bytes (--max-request-bytes \
+             raises the limit, up to 4 MiB)",
             verified.longest_value
         );
     }
@@ -181,21 +182,22 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
     let rescue = host::spawn_blocking(move || examine(&without_members, &paths)).await?.map_err(|error| {
         let outcome = match error.downcast_ref() {
             Some(synod_recovery::RecoveryError::NoState(_)) => {
-                "--force-new-cluster finds no keys here: use it on another member, or restore a snapshot. If the cluster had \
-                 none, start with an empty data directory, and only this member in --initial-cluster"
+                "--force-new-cluster found no keys in this data directory. Use the flag on another member, or \
+                 restore a snapshot. If the cluster had no keys, start with an empty data directory and only this \
+                 member in --initial-cluster"
             }
-            Some(_) | None => "--force-new-cluster has changed nothing",
+            Some(_) | None => "--force-new-cluster failed, and nothing was changed",
         };
         error.context(outcome)
     })?;
 
-    warn!("--force-new-cluster drops the other members, which must stay stopped:\n{}", rescue.report());
+    warn!("--force-new-cluster is removing the other members, which must stay stopped:\n{}", rescue.report());
     if old.record.served > rescue.last_slot() {
         error!(
-            "--force-new-cluster leaves a gap: this member has served slots {} to {} before its disks had them, and their writes are \
-             missing. If another member's directory has survived, stop this one, and force the new cluster there",
-            rescue.last_slot().next(),
-            old.record.served
+            first_slot = %rescue.last_slot().next(),
+            last_slot = %old.record.served,
+            hint = "if another member's data directory has survived, stop this member and use --force-new-cluster there",
+            "--force-new-cluster leaves a gap: writes that this member served before they reached its disk are missing"
         );
     }
 

@@ -40,7 +40,7 @@ impl LogOutputs {
             .is_on()
             .then(|| flags.log_rotation_config_json.or_warn(warnings).unwrap_or_default());
         if rotation.is_some_and(|rotation| rotation.compress) {
-            warnings.push("--log-rotation-config-json: rotated files aren't compressed".into());
+            warnings.push("--log-rotation-config-json: ignoring `compress`, because rotated log files aren't compressed".into());
         }
 
         let mut outputs = Vec::new();
@@ -55,7 +55,7 @@ impl LogOutputs {
                     Err(error) => {
                         uses_stderr = true;
                         warnings.push(format!(
-                            "--log-outputs: logs to standard error, and not to {path}: {error}"
+                            "--log-outputs: logging to standard error, because {path} cannot be opened: {error}"
                         ));
                     }
                 },

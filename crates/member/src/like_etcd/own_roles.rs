@@ -41,13 +41,15 @@ impl OwnRoles<'_> {
             return Some(defect);
         }
         if condition.has(TroubleKind::Corrupt) {
-            return Some("its state differs from a peer's: see `synod admin divergence`".into());
+            return Some(
+                "this member's state differs from another member's (see `synod admin divergence`)".into(),
+            );
         }
 
         let has_all = self.learner().await.zip(self.acceptor().await).is_some_and(|(learner, acceptor)| {
             learner.synced >= slot || acceptor.held >= slot && acceptor.floor <= learner.synced.next()
         });
-        (!has_all).then(|| format!("its disks catch up with slot {slot}"))
+        (!has_all).then(|| format!("this member has not yet stored the log up to slot {slot}"))
     }
 
     /// Returns the last slot that the learner knows to be chosen, if that slot isn't recorded on

@@ -106,15 +106,15 @@ pub(super) fn founders(cluster_id: u64, mut members: Vec<Entry>, own: u64) -> Re
         for url in members.iter().flat_map(|member| &member.peer_urls) {
             ensure!(
                 socket_path(url).is_none() && is_connectable(url),
-                "--initial-cluster: several members need peer URLs at which the others find them, like \
-                 http://127.0.0.1:2380, not {url}"
+                "--initial-cluster: other members cannot connect to {url}; a cluster of several members needs peer \
+                 URLs such as http://127.0.0.1:2380"
             );
-            ensure!(addresses.insert(address(url)), "--initial-cluster has {url} twice");
+            ensure!(addresses.insert(address(url)), "--initial-cluster lists {url} twice");
         }
     }
 
     let list = MemberList::of_founders(cluster_id, members);
-    let number = list.by_id(own).context("this member isn't one of its cluster")?.number;
+    let number = list.by_id(own).context("this member is not in its cluster's member list")?.number;
     Ok((list, number))
 }
 

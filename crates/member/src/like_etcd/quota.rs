@@ -37,13 +37,14 @@ pub(super) async fn reconcile(
         let client = Client::connect(cluster.to_cluster(), Options::default());
         client.limit_total_bytes(bytes).await?;
         client.close().await?;
-        info!("the quota is {}, as all members' --quota-backend-bytes say", describe(bytes));
+        info!(quota = %describe(bytes), "set the storage quota from --quota-backend-bytes");
     } else {
         let all =
             Vec::from_iter(named.iter().map(|bytes| bytes.map_or("nothing".into(), describe))).join(" and ");
         warn!(
-            "the quota in force is {}, while the members' --quota-backend-bytes say {all}",
-            describe(current)
+            quota = %describe(current),
+            flags = %all,
+            "keeping the storage quota, because the members' --quota-backend-bytes differ"
         );
     }
     Ok(())

@@ -31,10 +31,14 @@ pub(super) fn warn_of_flag(flags: &Flags, home: &Home) {
     let formed = home.record.value_bytes;
     if named as u64 > MAX_VALUE_BYTES {
         warn!(
-            "--max-request-bytes counts as {MAX_VALUE_BYTES}, the highest limit: larger values must be split"
+            limit_bytes = MAX_VALUE_BYTES,
+            "--max-request-bytes exceeds the highest supported value size limit; using that limit instead"
         );
     } else if formed > named as u64 {
-        warn!("--max-request-bytes is at least {formed} here: the limit can be raised, but not lowered");
+        warn!(
+            limit_bytes = formed,
+            "ignoring --max-request-bytes, because the cluster's value size limit cannot be lowered"
+        );
     }
 }
 
@@ -73,7 +77,8 @@ pub(super) async fn follow(roles: &MemberRoles) -> Infallible {
         } else if awaits_upgrade(roles).await {
             if !has_warned {
                 warn!(
-                    "a higher --max-request-bytes needs cluster version 6: it counts after `synod admin upgrade`"
+                    hint = "run `synod admin upgrade`",
+                    "a higher --max-request-bytes takes effect only at cluster version 6"
                 );
             }
             has_warned = true;
@@ -104,18 +109,24 @@ async fn reconcile(roles: &MemberRoles, named: &BTreeSet<Option<u64>>) -> Result
     let highest = named.last().copied().flatten().unwrap_or(current);
 
     if highest < current {
-        warn!("--max-request-bytes is {current} here: the limit can be raised, but not lowered");
+        warn!(
+            limit_bytes = current,
+            "ignoring --max-request-bytes, because the cluster's value size limit cannot be lowered"
+        );
     } else if let Some(bytes) = agreed(named) {
         if bytes > current {
             client.raise_value_limit(bytes).await?;
         }
-        info!("a value may have {bytes} bytes, as all members' --max-request-bytes say");
+        info!(limit_bytes = bytes, "all members agree on the value size limit in --max-request-bytes");
     } else if highest > current {
         let list = roles.registry.list();
         let others = list.voters().filter(|member| member.request_bytes != Some(highest));
         let names = Vec::from_iter(others.map(|member| member.name.as_str())).join(", ");
         warn!(
-            "the limit of a value stays {current} bytes until these restart with --max-request-bytes {highest} too: {names}"
+            limit_bytes = current,
+            requested_bytes = highest,
+            members = %names,
+            "keeping the value size limit until these members restart with the same --max-request-bytes"
         );
     }
     client.close().await.map(drop)

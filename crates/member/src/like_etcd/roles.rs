@@ -219,7 +219,10 @@ impl MemberRoles {
                 let [(acceptor, _), ..] = self.home.record.own().roles();
                 self.server.roles().report_corruption(acceptor, RECORD_FILE.into());
             }
-            Ok(Err(error)) => warn!("this member can't restart, because its record is corrupt: {error:#}"),
+            Ok(Err(error)) => warn!(
+                error = %format_args!("{error:#}"),
+                "cannot repair the corrupt member.json; this member can't restart until it is repaired"
+            ),
             Ok(Ok(false)) | Err(_) => {}
         }
     }
@@ -263,7 +266,7 @@ impl MemberRoles {
             if installed_at.elapsed() > CERT_RENEW_AGE {
                 installed_at = Instant::now();
                 if let Err(error) = self.security.install(&with_announced(&self.cluster, &known.list)) {
-                    warn!("cannot renew the peers' certificates: {error:#}");
+                    warn!(error = %format_args!("{error:#}"), "cannot renew the peer certificates");
                 }
             }
 
@@ -275,7 +278,7 @@ impl MemberRoles {
             });
             let saved = saved.await;
             if is_saved && let Err(error) = &saved {
-                warn!("cannot record the members, and keeps trying: {error:#}");
+                warn!(error = %format_args!("{error:#}"), "cannot save the member list; retrying");
             }
             is_saved = saved.is_ok();
 

@@ -41,16 +41,21 @@ pub(super) fn warn_of_flags(config: &MemberConfig, home: &Home) {
     if config.forces_new_cluster() && home.record.known.list.members.len() > 1 {
         if home.is_formed() {
             warn!(
-                "ignores --force-new-cluster, which has counted already: to use it again, start once without it"
+                hint = "to use the flag again, first start once without it",
+                "ignoring --force-new-cluster, because an earlier start has already applied it"
             );
         } else {
-            warn!("ignores --force-new-cluster, since this directory has no cluster's data: check the mount");
+            warn!(
+                hint = "check that the data directory is mounted",
+                "ignoring --force-new-cluster, because the data directory contains no cluster data"
+            );
         }
     }
 
     if home.is_legacy && config.compaction.is_some() {
         warn!(
-            "ignores --auto-compaction-retention in a directory of release 0.1.1: the setting history_s is in force"
+            "ignoring --auto-compaction-retention, because release 0.1.1 created this data directory; the \
+             setting history_s applies instead"
         );
     }
 
@@ -94,7 +99,7 @@ async fn serve_clients(
     if !own.is_admitted && !own.is_learner {
         retry_change(registry, &Change::Publish(own.clone())).await;
         retry_change(registry, &Change::Admit(own.id)).await;
-        info!("this member is admitted, and votes");
+        info!("this member is now a voting member");
     }
 
     let client = Client::connect(server.own_cluster().to_cluster(), Options { deadline: REQUEST_TIMEOUT })

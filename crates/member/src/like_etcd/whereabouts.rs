@@ -72,7 +72,9 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
         if let Some(own) = unconfirmed {
             let listed = &own.peer_urls[0];
             let waiting = waiting.get_or_insert_with(|| {
-                set_trouble(Some(&format!("it hasn't answered at its listed URL {listed} yet")));
+                set_trouble(Some(&format!(
+                    "this member has not yet been reached at its listed URL {listed}"
+                )));
                 Waiting::begin()
             });
 
@@ -120,11 +122,13 @@ async fn why_absent(own: &Entry, unlisted: &[String]) -> String {
     let listed = &own.peer_urls[0];
     let why = match lookup_failure(address(listed), LOOKUP_TIMEOUT).await {
         Some(error) => format!(
-            "the name in its listed URL {listed} doesn't resolve ({error}), so the others can't call for its vote: publish that name \
-             before the member is healthy (in Kubernetes, with publishNotReadyAddresses)"
+            "the name in this member's listed URL {listed} doesn't resolve ({error}), so the other members can't \
+             reach it. Publish the name before the member is healthy (in Kubernetes, with \
+             publishNotReadyAddresses)"
         ),
         None => format!(
-            "it doesn't answer at its listed URL {listed}: let that lead here, or restart it with --listen-peer-urls for that"
+            "this member is not reachable at its listed URL {listed}. Route that URL to this member, or restart \
+             it with matching --listen-peer-urls"
         ),
     };
     if unlisted.is_empty() {
@@ -132,7 +136,7 @@ async fn why_absent(own: &Entry, unlisted: &[String]) -> String {
     }
 
     let update = Remedy::UpdateMember(EtcdMember { peer_urls: unlisted, ..own.for_advice() });
-    format!("{why}; if the list is wrong, {}", update.worded(Deployment::LikeEtcd))
+    format!("{why}. If the member list is wrong, {}", update.worded(Deployment::LikeEtcd))
 }
 
 /// Lets this member's roles reach the members that have reported a move.
@@ -152,7 +156,10 @@ pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
         }
 
         if moved != before {
-            info!(?moved, "these members are reached at the URLs of their flags, until the list is right");
+            info!(
+                ?moved,
+                "these members are reached at the URLs of their flags until the member list is corrected"
+            );
             roles.admit_moved(moved.clone());
         }
 

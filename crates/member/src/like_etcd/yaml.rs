@@ -213,7 +213,10 @@ impl Composer {
                 self.define(scalar(text, source, style, tag.as_deref())?, line, anchor_id)
             }
             Event::Alias { anchor_id, .. } => {
-                let value = self.anchors.get(&anchor_id).context("an alias is inside its own anchor")?;
+                let value = self
+                    .anchors
+                    .get(&anchor_id)
+                    .context("a YAML alias refers to the anchor that contains it")?;
                 Node { value: Rc::clone(value), line, has_anchor: false }
             }
             Event::SequenceStart { anchor_id, .. } | Event::MappingStart { anchor_id, .. } => {

@@ -79,7 +79,9 @@ impl Others {
 /// words as etcd's, because scripts wait for them.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the member has been permanently removed from the cluster; its data directory isn't needed any more. To bring this host back, {}",
+    "the member has been permanently removed from the cluster, and its data directory isn't needed any \
+     more\n\
+     hint: to add this host again, {}",
     for_member(Remedy::Add)
 )]
 pub struct Removed;
@@ -92,9 +94,10 @@ impl Reason {
     pub(super) fn twin(Twin { own, caller }: &Twin, member: Option<&Entry>) -> Reason {
         let remedy = Remedy::Replace(member.map(Entry::for_advice)).worded(Deployment::Server);
         Reason::Twin(HaltCause::Displaced.because(format!(
-            "S13: cluster {own} was formed here, empty, while the other members of {caller} were away. Those serve again, so this \
-             server stops. Its data directory has only what was written here meanwhile, and is unchanged. Give it its former \
-             directory back, or {remedy}. To go on with this data instead, stop the other cluster"
+            "S13: this server formed the empty cluster {own} while the other members of cluster {caller} were \
+             unreachable. They are running again, so this server has stopped. Its data directory is unchanged, \
+             and contains only the writes made in between. Restore its former data directory, or {remedy}. To \
+             keep this data instead, stop the other cluster"
         )))
     }
 
@@ -119,45 +122,51 @@ impl Reason {
             Reason::Role(halt)
                 if halt.cause == HaltCause::Displaced && deployment == Deployment::LikeEtcd =>
             {
-                Failure::data(format!("{}. To join that cluster, {add}", halt.fact)).into()
+                Failure::data(format!("{}\nhint: to join that cluster, {add}", halt.fact)).into()
             }
             Reason::Role(halt) | Reason::Twin(halt) => Failure::of_halt(&halt, deployment).into(),
 
             Reason::Replaced(address) => Error::new(Failure::data(format!(
-                "M10: this host was replaced by the server at {address}, and isn't needed any more; don't start it again"
+                "M10: this host was replaced by the server at {address}, and is no longer a member; don't start it again"
             ))),
             Reason::Removed => Removed.into(),
             Reason::RemovedEarlier => Failure::data(Removed).into(),
 
             Reason::LostVote(loss, own, others) => Failure::data(lost_vote(loss, &own, others)).into(),
             Reason::Outdated(own) => Error::new(Failure::data(format!(
-                "S12: this data directory is from before its cluster has grown, and would be a second cluster. Check its mount, and \
-                 give the member its newest directory back, or {}. If all other members are gone for good, --force-new-cluster goes \
-                 on from this one; if the last start had that flag too, start once without it",
+                "S12: this data directory is from before its cluster has grown, and starting from it would create a \
+                 second cluster\n\
+                 hint: check the mount and restore the member's newest directory, or {}. If all other members are \
+                 permanently lost, start with --force-new-cluster (if the last start had that flag too, first start \
+                 once without it)",
                 for_member(Remedy::Replace(Some(own.for_advice())))
             ))),
 
             Reason::NotAnnounced(own) => anyhow!(
-                "the cluster has no member at {}; nothing was changed: {}",
+                "the cluster has no member at {}; nothing was changed\nhint: {}",
                 own.peer_urls.join(","),
                 for_member(Remedy::AddMember(own.for_advice()))
             ),
             Reason::AnnouncedFounder => anyhow!(
-                "the other members run a cluster that has added this one: start it with --initial-cluster-state existing"
+                "cannot form a new cluster, because this member was added to a cluster that is already running\n\
+                 hint: start it with --initial-cluster-state existing"
             ),
             Reason::UnlistedFounder => anyhow!(
-                "the other members run a cluster that isn't the one of this --initial-cluster and --initial-cluster-token, or \
-                 that has removed this member. To join it, {add}"
+                "the other members run a cluster that doesn't match this --initial-cluster and \
+                 --initial-cluster-token, or that has removed this member\n\
+                 hint: to join that cluster, {add}"
             ),
 
             Reason::Disagreement => anyhow!(
-                "the members don't agree on their new cluster, and none was formed: all need the same --initial-cluster and \
-                 --initial-cluster-token, and either all have restored the same snapshot in the same way, or none has"
+                "no cluster was formed, because the members' flags or snapshots differ\n\
+                 hint: give all members the same --initial-cluster and --initial-cluster-token, and restore the same \
+                 snapshot in the same way on all of them, or on none"
             ),
             Reason::LoadOvertaken => anyhow!(
-                "this member has a restored snapshot, but others run a cluster that was formed without it; nothing was changed. To \
-                 join them, {add}. To give up all that they have instead, stop all members, restore the same snapshot on each, and \
-                 start them again"
+                "this member has a restored snapshot, but the others run a cluster that was formed without it; \
+                 nothing was changed\n\
+                 hint: to join them, {add}. To discard their data instead, stop all members, restore the same \
+                 snapshot on each, and start them again"
             ),
         }
     }
@@ -179,7 +188,7 @@ fn lost_vote(loss: Loss, own: &Entry, others: Others) -> String {
             let Entry { name, peer_urls, .. } = home.record.own();
             let cluster = home.record.known.list.cluster_id;
             format!(
-                "it is that of {name} at {}, in cluster {cluster:x}, and not of {}",
+                "the directory belongs to member {name} at {} in cluster {cluster:x}, not to {}",
                 peer_urls[0], own.name
             )
         }
@@ -194,18 +203,18 @@ fn lost_vote(loss: Loss, own: &Entry, others: Others) -> String {
     });
     let otherwise = match others {
         Others::Serve | Others::ServeWithoutList => {
-            format!("The other members serve, so if that is lost, {replace}")
+            format!("If that directory is lost, {replace} (the other members serve requests)")
         }
         Others::HaveNoQuorum => format!(
-            "No quorum answers without this member, so keep every directory. If none can come back, {recover}"
+            "The other members have no quorum, so keep every directory. If no member can be brought back, {recover}"
         ),
         Others::NotAsked => format!(
-            "If that is lost and the other members serve, {replace}. If they are gone for good, {recover}"
+            "If that directory is lost and the other members serve requests, {replace}. If they are permanently lost, {recover}"
         ),
     };
 
     format!(
-        "this member can't vote with this data directory: {why}. Nothing was deleted. Check the mount first: with its own \
-         directory, it starts as usual. {otherwise}"
+        "this member can't vote with this data directory: {why}. Nothing was deleted.\n\
+         hint: check the mount first, because the member starts normally with its own directory. {otherwise}"
     )
 }

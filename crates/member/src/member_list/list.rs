@@ -252,7 +252,7 @@ impl MemberList {
             let mut others = self.members.iter().filter(|member| member.id != *id).flat_map(Entry::roles);
             match others.find(|(_, taken)| taken == address(&urls[0])) {
                 Some((node, taken)) => Err(precondition(&format!(
-                    "release 0.1.1 has given {taken} to {node}: choose another port"
+                    "{taken} is already used by {node}, a role of a member created by release 0.1.1; choose another port"
                 ))),
                 None => Ok(()),
             }
@@ -268,7 +268,7 @@ impl MemberList {
                 }
 
                 next.last_number = self.last_number.checked_add(1).ok_or_else(|| {
-                    precondition("this cluster has had 65,535 members: restore a snapshot into a new one")
+                    precondition("this cluster has used all 65,535 member numbers; restore a snapshot into a new cluster")
                 })?;
                 next.members.push(Entry {
                     id: *id,

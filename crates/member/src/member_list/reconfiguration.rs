@@ -206,7 +206,7 @@ async fn check_version(registry: &Registry) -> Result<(), ChangeError> {
     if report.await.ok().flatten().and_then(|report| report.known) >= Some(ClusterVersion::V4) {
         return Ok(());
     }
-    Err(precondition("members change from cluster version 4 on: `synod admin upgrade` raises it"))
+    Err(precondition("membership changes require cluster version 4; run `synod admin upgrade` first"))
 }
 
 /// Builds the roster that changes the member list from `list` to `next`, and checks that the change
@@ -237,7 +237,7 @@ async fn next_roster(
                 let [(acceptor, address), ..] = member.roles();
                 if !is_sole && registry.file().protection == Protection::OwnHost && !is_loopback(&address) {
                     return Err(precondition(
-                        "members without TLS need SYNOD_INSECURE=true to reach another host",
+                        "a member on another host requires peer TLS, or SYNOD_INSECURE=true",
                     ));
                 }
                 roster.addresses.extend(member.roles().into_iter().filter(|(node, _)| now.contains(*node)));
@@ -309,7 +309,8 @@ async fn check_history(
     tracing::warn!(
         holder = name(holder),
         fetcher = name(fetcher),
-        "refuses to remove the last member with some history while another is fetching it: try again later"
+        hint = "try again later",
+        "refused to remove a member, because another member is still fetching history that only this one has"
     );
 
     // Return etcd's generic error, after which cluster managers retry. etcd's Go client recognizes
