@@ -26,11 +26,13 @@ const PROGRAM: &str = "synod-server";
 const LOCAL_ADDRESS: &str = "127.0.0.1:7101";
 const LOCAL_GATEWAY: &str = "127.0.0.1:2379";
 
-const AFTER_HELP: &str = "Examples:\n  synod-server\n  synod-server --cluster cluster.toml --data-dir /var/lib/synod --new-cluster\n\n\
-    Without a cluster file, it serves a cluster of one host on loopback, with its data in ~/.local/share/synod/server.\n\n\
-    With --like-etcd as its first argument, or under the name etcd, it takes etcd's flags instead: see --like-etcd --help.\n\n\
-    SIGTERM and SIGINT drain the gateway, hand the lead over, and stop the roles. A role whose data can't be used stops alone. \
-    Exit codes: 0 stopped as asked, 1 failed, 2 started wrongly, 3 no role is left; after 2 and 3, starting it again won't help.";
+const AFTER_HELP: &str = "Examples:\n  synod-server\n  synod-server --cluster cluster.toml --data-dir /var/lib/synod \
+ --new-cluster\n\nWithout a cluster file, the server runs a single-host cluster on loopback, with \
+ its data in ~/.local/share/synod/server.\n\nWith --like-etcd as its first argument, or under the \
+ name etcd, it takes etcd's flags instead: see --like-etcd --help.\n\nSIGTERM and SIGINT drain the \
+ gateway, transfer leadership, and stop the roles. If one role's data is unusable, only that role \
+ stops. Exit codes: 0 stopped as asked, 1 failed, 2 invalid configuration, 3 no role can run. After \
+ 2 and 3, restarting won't help.";
 
 /// Synod's server: a host's acceptor, proposer, learner and gateway in one process
 #[derive(Debug, Parser)]
@@ -40,39 +42,40 @@ struct Flags {
     cluster: ClusterFlags,
     #[command(flatten)]
     selection: Selection,
-    /// Directory for the roles' directories, such as a1 and l1; created if missing
+    /// Data directory, with a subdirectory for each role, such as a1 and l1; created if missing
     #[arg(long, env = "SYNOD_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// The acceptor's directory, if it lies elsewhere: synod-acceptor's --data-dir
+    /// Separate data directory for the acceptor, like synod-acceptor's --data-dir
     #[arg(long, env = "SYNOD_ACCEPTOR_DIR", value_name = "DIR")]
     acceptor_dir: Option<PathBuf>,
-    /// The learner's directory, if it lies elsewhere: synod-learner's --data-dir
+    /// Separate data directory for the learner, like synod-learner's --data-dir
     #[arg(long, env = "SYNOD_LEARNER_DIR", value_name = "DIR")]
     learner_dir: Option<PathBuf>,
-    /// Form the cluster, once all its acceptors answer and none belongs to a cluster. It may stay
-    /// set, except before a restore
+    /// Form the cluster, once all its acceptors answer and none belongs to a cluster. The flag can
+    /// stay set on later starts, but remove it before a restore
     #[arg(long, env = "SYNOD_NEW_CLUSTER")]
     new_cluster: bool,
     /// Let the server replace its own acceptor's disk: a corrupt one at once, an empty one after
     /// this time, such as 10m. The default is heal_after in the cluster file, or else off
     #[arg(long, env = "SYNOD_HEAL_AFTER", value_name = "DURATION")]
     heal_after: Option<String>,
-    /// Where the keys are. auto takes what the directory has, begins in memory, and moves to disk
-    /// before memory runs out. disk converts the memory engine's directory, for good
+    /// Storage engine. `auto` keeps the engine that the directory already uses, starts a new one in
+    /// memory, and moves to disk before memory runs out. `disk` permanently converts a directory of
+    /// the memory engine
     #[arg(long, env = "SYNOD_ENGINE", value_enum, default_value_t = Engine::Auto)]
     engine: Engine,
-    /// Set a tuning key, over environment and file; may be repeated. synod-learner --help lists the
-    /// keys
+    /// Set a tuning key, overriding the environment and the cluster file; may be repeated.
+    /// synod-learner --help lists the keys
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
     /// Format of log lines on standard error
     #[arg(long, env = "SYNOD_LOG_FORMAT", value_enum, default_value_t = LogFormat::Text)]
     log_format: LogFormat,
-    /// What is logged: error, warn, info, debug, trace, or by module (info,synod_proposer=debug)
+    /// Log level: error, warn, info, debug, trace, or per module (info,synod_proposer=debug)
     #[arg(long, env = "SYNOD_LOG", value_name = "FILTER", default_value = "info")]
     log: String,
-    /// Validate the flags, the cluster file and the certificates, and exit. It listens on no port
-    /// and writes nothing
+    /// Validate the flags, the cluster file and the certificates, and exit. Opens no ports
+    /// and writes no files
     #[arg(long)]
     check_config: bool,
     /// Stop when standard input closes, so that this process doesn't outlive its supervisor
@@ -95,7 +98,7 @@ fn main() -> ExitCode {
             flags.data_dir.as_ref().map(|directory| directory.join("member")).filter(|it| it.exists())
         {
             let text = format!(
-                "{} belongs to a member with etcd's flags; nothing was started: make --like-etcd the first argument",
+                "{} contains the data of a server in etcd mode\nhint: pass --like-etcd as the first argument, followed by etcd's flags",
                 member.display()
             );
             return Err(Failure::configuration(text).into());
@@ -137,10 +140,11 @@ impl Flags {
 
         let directory = self.data_dir.clone().or_else(local_cluster::server_directory);
         let directory =
-            directory.ok_or_else(|| Failure::configuration("this user has no home: set --data-dir"))?;
+            directory.ok_or_else(|| Failure::configuration("cannot choose a data directory, because this user has no home directory\nhint: pass --data-dir DIR"))?;
         let claim = local_cluster::claim(&directory)
             .with_context(|| format!("cannot use {}", directory.display()))?;
-        let claim = claim.with_context(|| format!("a cluster runs in {} already", directory.display()))?;
+        let claim =
+            claim.with_context(|| format!("a cluster is already running in {}", directory.display()))?;
 
         let file = directory.join(local_cluster::FILE);
         if !file.exists() {
@@ -171,7 +175,7 @@ impl Flags {
                 .with_context(|| format!("cannot write {}", file.display()))?;
         }
 
-        info!("serves a cluster of one host, whose file is {}", file.display());
+        info!(cluster_file = %file.display(), "running a single-host cluster");
         self.cluster.cluster = Some(file);
         self.data_dir = Some(directory);
         self.new_cluster = true;
@@ -229,7 +233,10 @@ impl Flags {
         // has none, it leaves the formation to another server.
         let mut is_new_cluster = self.new_cluster;
         if is_new_cluster && let Err(error) = synod_link::certificate_expiry(cluster, ClientId(0).into()) {
-            warn!(%error, "leaves it to a server with client.pem to form the cluster");
+            warn!(
+                %error,
+                "not forming the cluster from this server; a server that has client.pem must form it"
+            );
             is_new_cluster = false;
         }
 
