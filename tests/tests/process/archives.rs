@@ -142,7 +142,7 @@ async fn old_files_go_once_they_are_carried_and_a_missing_or_damaged_one_is_foun
     assert_eq!(alone(&daemons, "get --backup far k", 0), "3");
     let second = &files(&far, "changes")[1];
     fs::write(second, &fs::read(second).unwrap()[1..]).unwrap();
-    for why in ["is damaged", "after revision 1 are missing"] {
+    for why in ["is corrupt", "after revision 1 are missing"] {
         assert!(alone(&daemons, "get --backup far k", 1).contains(why));
         assert!(alone(&daemons, "verify-backup far", 1).contains(why));
         assert_eq!(alone(&daemons, "get --backup far --at 1 k", 0), at_revision("1", 1));

@@ -194,7 +194,7 @@ async fn i10_a_backup_under_load_is_one_state_and_a_new_cluster_gets_all_of_it()
     assert!(ended(&synod(&target, &["put", "a", "b"]).await, 1).contains("being restored"));
     let half = target.folder.join("half.backup");
     let said = ended(&synod(&target, &["backup", half.to_str().unwrap()]).await, 1);
-    assert!(said.contains("isn't complete") && !half.exists(), "{said}");
+    assert!(said.contains("because a backup is being restored") && !half.exists(), "{said}");
     let said = ended(&synod(&target, &["restore", other.to_str().unwrap()]).await, 1);
     assert!(said.contains("another backup"), "{said}");
     let said = ended(&synod(&target, &["restore", path]).await, 0);
@@ -232,6 +232,6 @@ async fn a_backup_goes_on_with_another_learner() {
     daemons.kill_all();
     let said =
         ended(&self::synod(&daemons, &["backup", "--force", file.to_str().unwrap(), "--stale"]).await, 1);
-    assert!(said.contains("no learner gives a whole snapshot"), "{said}");
+    assert!(said.contains("no learner sent a complete snapshot"), "{said}");
     assert_eq!(read(&file).0.len(), 3_000, "what was there before is left alone");
 }

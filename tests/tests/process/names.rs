@@ -94,7 +94,7 @@ async fn a_move_says_what_it_waits_for_and_keeps_its_deadline() {
     daemons.kill(leader);
     let near = daemons.move_to(leader).address;
     for (address, words) in
-        [(&*near, ["waits for a leader", "has led for 3s"]), ("far.invalid:1", ["cut off"; 2])]
+        [(&*near, ["waiting for a leader", "no leader for 3s"]), ("far.invalid:1", ["would be unreachable"; 2])]
     {
         let mut synod = command("synod");
         synod.args(["--deadline-ms", "3000", "admin", "change", "--move", &format!("p1@{address}")]);

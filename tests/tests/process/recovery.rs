@@ -179,7 +179,7 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     let gap = synod(&daemons, "admin recover early.backup --save gap.backup", 0).await;
     says(&gap, &["no survivor has what was chosen", "put after", "3 keys at revision 3 "]);
     says(&gap, &["only from their floor: a1 from slot", "stop them"]);
-    says(&synod(&daemons, "admin recover early.backup --save gap.backup", 1).await, &["it exists"]);
+    says(&synod(&daemons, "admin recover early.backup --save gap.backup", 1).await, &["already exists"]);
     let whole = synod(&daemons, "admin recover early.backup late.backup --save whole.backup", 0).await;
     says(&whole, &[&format!("everything up to revision {last} "), "nothing: a quorum"]);
 
@@ -224,7 +224,7 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     fs::remove_file(&open).unwrap();
     fs::write(open.with_extension("changes"), [&changes[..], b"damage"].concat()).unwrap();
     let damaged = synod(&daemons, "admin recover first --save damaged.backup", 0).await;
-    says(&damaged, &["the backup is cut", "is damaged", &format!("everything up to revision {archived} ")]);
+    says(&damaged, &["the backup is cut", "is corrupt at byte", &format!("everything up to revision {archived} ")]);
 }
 
 #[tokio::test]

@@ -174,7 +174,7 @@ async fn i23_only_what_is_synced_counts_as_saved_and_learners_then_let_it_go() {
     let mut running = Command::from(archiver).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut lines = BufReader::new(running.stderr.take().unwrap()).lines();
     let line = timeout(DEADLINE, lines.next_line()).await.unwrap().unwrap().unwrap();
-    assert!(line.contains("tries again"), "I23: no sync has worked, but: {line}");
+    assert!(line.contains("waiting to retry"), "I23: no sync has worked, but: {line}");
     switch.set(false);
     let is_let_go = async |_: &Daemons| {
         client.put("more", vec![0; 500]).await.unwrap();

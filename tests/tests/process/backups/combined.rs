@@ -126,7 +126,7 @@ async fn i23_backups_archives_and_restores_end_right_whatever_else_happens() {
     // All are down, and one comes back that lags.
     daemons.stop(L[2]).await;
     daemons.stop(L[3]).await;
-    says(&daemons, "archive.log", "waits, and tries again").await;
+    says(&daemons, "archive.log", "waiting to retry").await;
     daemons.start(L[1]);
     is_saved(&mut daemons, &old, async |daemons| daemons.start(L[2])).await;
     // The archive has each moment's roles, although later bases have the same revision.
@@ -178,7 +178,7 @@ async fn is_restored(far: &Path, over_limit: &Path, right: &[KeyValue]) {
     says(&daemons, "full.log", "raise it with `synod admin limit`").await;
     assert!(
         ended(&synod(&daemons, &["backup", far.join("half").to_str().unwrap()]).await, 1)
-            .contains("isn't complete")
+            .contains("because a backup is being restored")
     );
     new.limit_total_bytes(0).await.unwrap();
 
@@ -187,7 +187,7 @@ async fn is_restored(far: &Path, over_limit: &Path, right: &[KeyValue]) {
     daemons.stop(L[1]).await;
     daemons.stop(AcceptorId(1)).await;
     let restore = spawn(&daemons, &format!("{line} --deadline-ms=1s"), "restore.log");
-    says(&daemons, "restore.log", "waits, and tries again").await;
+    says(&daemons, "restore.log", "waiting to retry").await;
     says(&daemons, "restore.log", "l1 doesn't answer").await;
     daemons.start(AcceptorId(1));
     let (add, remove) = (vec![daemons.start_new(L[3])], vec![L[1].into()]);
@@ -204,7 +204,7 @@ async fn is_restored(far: &Path, over_limit: &Path, right: &[KeyValue]) {
     daemons.kill(ProposerId(1));
     daemons.kill(L[1]);
     let said = ended(&synod(&daemons, &["restore", over_limit.to_str().unwrap()]).await, 0);
-    assert!(said.contains("the restored size limit is 1000"), "{said}");
+    assert!(said.contains("the restored storage quota is 1000"), "{said}");
     succeeds(&daemons, spawn(&daemons, "backup -", "backup.log"), "backup.log").await;
     crate::archives::archiver(&daemons, &[]).await;
 }

@@ -51,7 +51,7 @@ async fn a_loading_cluster_shows_nothing_and_either_command_finishes_it_with_the
         assert!(LOADING.is_retryable());
         let mut watch = client.watch(KeyRange::all()).after(Revision(5));
         says(&synod(&daemons, "status", 0).await, &["2 keys so far", "`synod admin recover` again"]);
-        says(&synod(&daemons, "backup half.backup", 1).await, &["isn't complete"]);
+        says(&synod(&daemons, "backup half.backup", 1).await, &["because a backup is being restored"]);
         says(&synod(&daemons, "admin limit", 0).await, &["of 30 bytes"]);
         let status = Gateway::start(&daemons.file).ask("maintenance/status", json!({})).await;
         let errors = status["errors"].as_array().unwrap();
@@ -77,7 +77,7 @@ async fn i25_a_second_disaster_is_recovered_from_its_own_survivors_or_they_are_l
     let report = synod(&daemons, "admin recover --save rescue.backup first", 0).await;
     says(&report, &["dropped", "a1 site east"]);
     assert!(!report.contains("not used"), "{report}");
-    says(&synod(&daemons, "admin recover --save rescue.backup no-such-path", 1).await, &["it exists"]);
+    says(&synod(&daemons, "admin recover --save rescue.backup no-such-path", 1).await, &["already exists"]);
     synod(&daemons, "restore rescue.backup", 0).await;
     let last = client(&daemons).put("since", "1").await.unwrap().value;
     assert_eq!(last, Revision(REVISION_BUMP + 3));
@@ -96,7 +96,7 @@ async fn i25_a_second_disaster_is_recovered_from_its_own_survivors_or_they_are_l
     let back = "admin recover --save back.backup first";
     says(&synod(&daemons, back, 1).await, &["newer than the result", "add --without a1,l1"]);
     says(&synod(&daemons, &format!("{back} --without a1"), 1).await, &["add --without l1"]);
-    says(&synod(&daemons, &format!("{back} --without a1,one"), 1).await, &["--without one names neither"]);
+    says(&synod(&daemons, &format!("{back} --without a1,one"), 1).await, &["--without one is neither"]);
     says(&synod(&daemons, &format!("{back} --without a1,l1"), 0).await, &["left out by --without", "2 keys"]);
 
     start_anew(&mut daemons, "second").await;

@@ -97,6 +97,6 @@ fn a_directory_whose_name_was_converted_from_a_number_is_not_left_behind() {
 
     fs::create_dir_all(scene.folder.join("1.1.etcd/member")).unwrap();
     let (is_valid, output) = check("name: 1.10");
-    assert!(!is_valid && output.contains("1.1.etcd has data"), "{output}");
+    assert!(!is_valid && output.contains("1.1.etcd contains data"), "{output}");
     assert!(check("name: '1.10'").0 && check("name: 1.1").0);
 }

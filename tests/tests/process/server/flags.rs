@@ -391,7 +391,7 @@ fn logs(scene: &Scene) {
         !log("--log-outputs one,two").contains("INFO") && log("--log-output three,stdout").contains("INFO")
     );
     assert!(["one", "two", "three"].iter().all(|file| scene.read(file).contains("INFO")));
-    assert!(log("--log-outputs none/file").contains("and not to none/file"));
+    assert!(log("--log-outputs none/file").contains("because none/file cannot be opened"));
 
     let json = format!("{HTTPS} --log-format json");
     let member = scene.start(&format!("{json} --log-outputs stderr,json.log"));

@@ -69,7 +69,7 @@ async fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
     drop(etcd);
     let mut refused = start(0);
     assert_eq!(refused.exit_code(), Some(3));
-    assert!(refused.log().contains("etcd has served from it"), "{}", refused.log());
+    assert!(refused.log().contains("etcd has served from this directory"), "{}", refused.log());
 
     restore(0, "late.db", "m0");
     let database = fs::read(folder.join("m0/member/snap/db")).unwrap();

@@ -21,7 +21,7 @@ async fn uncached_table(daemons: &mut Daemons) -> PathBuf {
 async fn back_up(daemons: &Daemons) -> Result<u64, String> {
     let slot = backup::linearizable_slot(&daemons.client()).await.unwrap();
     let target = Target::file(&daemons.folder.join("backup"), true).unwrap();
-    let report = |line: &str| assert!(!line.contains("waits"), "{line}");
+    let report = |line: &str| assert!(!line.contains("waiting"), "{line}");
     let made = backup::back_up(&daemons.cluster, target, slot, report).await;
     made.map(|info| info.summary.keys).map_err(|error| error.to_string())
 }

@@ -27,7 +27,7 @@ fn a_restore_that_lacks_a_host_names_it_and_can_be_forced() {
         all[0].put("a", "kept").await;
         restore(&all.each_ref()).await;
         all[..2].iter().for_each(|member| member.restart(""));
-        let missing = format!("these don't: m3 at {}", all[2].peer_url());
+        let missing = format!("these don't answer: m3 at {}", all[2].peer_url());
         until("its advice", async || all[0].log().contains(&missing) && all[0].log().contains(FORCE)).await;
         all[0].restart(FORCE);
         all[0].ready().await;
@@ -292,7 +292,7 @@ fn the_quota_that_all_members_name_is_in_force() {
         new.set_cluster(&all.each_ref(), "existing");
         new.restart("--quota-backend-bytes 9000");
         new.ready().await;
-        until("a warning", async || new.log().contains("the quota in force is 1000")).await;
+        until("a warning", async || new.log().contains("differ quota=1000")).await;
         new.insist("remove", new.id_of(old).await).await;
         let large = json!({"key": "a", "value": "x".repeat(2_000)});
         until("the new quota", async || error_of(&new.call("kv/put", large.clone()).await).is_empty()).await;

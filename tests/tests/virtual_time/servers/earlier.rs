@@ -77,7 +77,7 @@ fn members_of_an_earlier_release_keep_their_ids_and_change_once_upgraded() {
             let file = Cluster::read(member.directory().join("cluster.toml")).unwrap();
             assert!(file.nodes().eq(cluster.nodes()));
         }
-        until("a warning", async || old[0].log().contains("ends at cluster version 5")).await;
+        until("a warning", async || old[0].log().contains("below cluster version 5, anyone")).await;
         old[2].kill();
         sleep(Duration::from_secs(5)).await;
         old[0].restart("");

@@ -24,7 +24,7 @@ fn the_request_size_that_all_members_name_is_in_force_for_good() {
         first.restart(RAISED);
         first.ready().await;
         assert_eq!(large_put(first).await, "3 request is too large", "one member has raised the limit");
-        until("a warning", async || first.log().contains(&format!("{RAISED} too: m2"))).await;
+        until("a warning", async || first.log().contains("requested_bytes=1600000 members=m2")).await;
         assert!(first.log().contains("synod admin limit --value-bytes"));
 
         last.restart(RAISED);

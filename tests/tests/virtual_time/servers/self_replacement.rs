@@ -414,6 +414,6 @@ fn a_corrupt_record_is_rewritten_by_a_running_member_and_refused_at_startup() {
 
         flip();
         member.restart("");
-        assert!(member.ended().await.contains("member.json is damaged"));
+        assert!(member.ended().await.contains("member.json is corrupt"));
     });
 }
