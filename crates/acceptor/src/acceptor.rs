@@ -475,7 +475,7 @@ impl Role for Acceptor {
         } else if self.free_space.is_disk_full() {
             Err("its disk is full")
         } else if self.detector.is_silent() {
-            Err("it hears no leader")
+            Err("it has no contact with a leader")
         } else if head.highest > head.held.plus(CAUGHT_UP_SLOTS) {
             Err("it is catching up")
         } else {

@@ -21,7 +21,7 @@ use synod_protocol::{
 
 use crate::file_check::FileCheck;
 
-const NO_LEADER: &str = "it hears no leader";
+const NO_LEADER: &str = "it has no contact with a leader";
 
 /// A role's report on its own state and health.
 #[derive(Clone, Debug)]
@@ -193,7 +193,7 @@ impl Condition {
     /// Adds a role that gave no report, with the reason.
     pub(crate) fn add_silence(&mut self, node: NodeId, silence: &Silence) {
         if let Silence::Closed(Closed::Halted(HaltCause::Diverged, _)) = silence {
-            self.add(node, Corrupt.because("its state was wrong"));
+            self.add(node, Corrupt.because("its state diverged from that of the other learners"));
         }
         self.troubles.push((node, NotReady.because(silence.describe(node))));
     }
@@ -238,7 +238,7 @@ impl Condition {
 /// Why a role doesn't run in its server.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Closed {
-    #[error("it waits to be admitted to a cluster")]
+    #[error("it is waiting to be admitted to a cluster")]
     NotStarted,
     #[error("it has stopped")]
     Stopped,
@@ -259,8 +259,10 @@ impl Silence {
         match self {
             Silence::WaitsForDisk(refusal) => refusal.to_string(),
             Silence::Closed(why) => format!("{node} isn't ready: {why}"),
-            Silence::Busy => format!("{node} isn't ready: it is busy, or stuck on its disk"),
-            Silence::Loading => format!("{node} isn't ready: it loads its data, or ends"),
+            Silence::Busy => {
+                format!("{node} isn't ready: it didn't respond in time (it is busy, or blocked on disk I/O)")
+            }
+            Silence::Loading => format!("{node} isn't ready: it is loading its data or shutting down"),
         }
     }
 }

@@ -21,7 +21,7 @@ pub struct Arguments {
     /// The cluster, and how to connect to it.
     #[command(flatten)]
     pub cluster: ClusterFlags,
-    /// Id of this process in the cluster file, among those of its kind
+    /// Id of this process in the cluster file, such as 1 for a1, p1 or l1
     #[arg(long, env = "SYNOD_ID", value_name = "N")]
     pub id: Option<u16>,
     /// Run as an observer with this id: a learner that the cluster file need not have.
@@ -31,17 +31,17 @@ pub struct Arguments {
     /// 0.0.0.0:7101)
     #[arg(long, env = "SYNOD_LISTEN", value_name = "ADDRESS")]
     pub listen: Option<String>,
-    /// Set a tuning key, over environment and file; may be repeated. --help lists the keys
+    /// Set a tuning key, overriding the environment and the cluster file. May be repeated. --help
+    /// lists the keys
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
     /// Format of log lines on standard error
     #[arg(long, env = "SYNOD_LOG_FORMAT", value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
-    /// What is logged: error, warn, info, debug, trace, or by module (info,synod_proposer=debug)
+    /// Log level: error, warn, info, debug or trace, or per module (info,synod_proposer=debug)
     #[arg(long, env = "SYNOD_LOG", value_name = "FILTER", default_value = "info")]
     pub log: String,
-    /// Stop when standard input closes: a supervisor that holds the other end leaves no process
-    /// behind, even when it is killed
+    /// Stop when standard input closes, so that this process doesn't outlive its supervisor
     #[arg(long)]
     pub lifeline: bool,
 }
@@ -50,8 +50,8 @@ pub struct Arguments {
 // so `main` adds these to the command line. A doc comment here would replace the head of --help.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ExtraArguments {
-    /// More names under which programs on this host may ask for /metrics, as through a local
-    /// proxy; * for all
+    /// Additional host names that local requests for /metrics may use, for example through a
+    /// proxy; * allows all
     #[arg(long, env = "SYNOD_HOST_WHITELIST", value_name = "NAMES", value_delimiter = ',')]
     pub(crate) host_whitelist: Vec<String>,
 }
@@ -59,7 +59,7 @@ pub(crate) struct ExtraArguments {
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// One JSON object per line.
     Json,
@@ -116,14 +116,15 @@ pub enum ConfigError {
     #[error("{0}")]
     Cluster(#[from] ClusterFileError),
     /// The process has no certificate that works.
-    #[error("{0}; nothing was started")]
+    #[error("{0}")]
     Keys(#[from] CredentialsError),
     /// `--set` without `=`.
-    #[error("--set {0}: must be KEY=VALUE, such as thrifty_ms=5; nothing was started")]
+    #[error("invalid --set {0}: the argument must be KEY=VALUE, such as thrifty_ms=5")]
     Set(String),
     /// The cluster file has no process with this id.
     #[error(
-        "{} has no {} with id {id}; its ids are {ids}; nothing was started; correct --id (SYNOD_ID) or add it to the file",
+        "{} has no {} with id {id} (the listed ids are {ids})\nhint: correct --id (SYNOD_ID), or add this \
+         process to the cluster file",
         path.display(), kind.name()
     )]
     Id {
@@ -137,7 +138,7 @@ pub enum ConfigError {
         ids: String,
     },
     /// No id was given.
-    #[error("--id N (SYNOD_ID) is missing: which {} this is, one of {ids}; nothing was started", kind.name())]
+    #[error("no id was given for this {}\nhint: pass --id N (SYNOD_ID), where N is one of {ids}", kind.name())]
     NoId {
         /// The kind of process.
         kind: RoleKind,
@@ -146,7 +147,8 @@ pub enum ConfigError {
     },
     /// An observer has the id of a learner.
     #[error(
-        "--observer {id}: l{id} is a learner of the cluster file; nothing was started; start it with --id {id}, or give the observer another id"
+        "can't use --observer {id}: the cluster file lists l{id} as a learner\nhint: use --id {id} to \
+         start that learner, or give the observer another id"
     )]
     Observer {
         /// The id.
@@ -154,14 +156,18 @@ pub enum ConfigError {
     },
     /// An observer has no address.
     #[error(
-        "--observer {id} needs an address; nothing was started; add --listen HOST:PORT (SYNOD_LISTEN), or an entry under [[observers]] in the cluster file"
+        "--observer {id} needs an address\nhint: pass --listen HOST:PORT (SYNOD_LISTEN), or add an entry \
+         under [[observers]] in the cluster file"
     )]
     NoListen {
         /// The id.
         id: u16,
     },
     /// The log filter can't be parsed.
-    #[error("log filter {filter:?}: {error}; nothing was started; try info, or info,synod_proposer=debug")]
+    #[error(
+        "invalid log filter {filter:?}: {error}\nhint: use a level such as `info`, or a filter such as \
+         `info,synod_proposer=debug`"
+    )]
     Filter {
         /// The filter.
         filter: String,
@@ -292,7 +298,7 @@ pub fn take_scrub_warnings(ignored: &mut Vec<String>) -> Vec<String> {
             "SYNOD_SCRUB_BYTES_PER_S" => "a whole number of bytes, 65536 or more",
             _ => return true,
         };
-        warnings.push(format!("ignores {name}, because its value is invalid; set it to {needed}"));
+        warnings.push(format!("ignoring {name}, because its value is invalid: expected {needed}"));
         false
     });
     warnings

@@ -63,14 +63,18 @@ impl DataDir {
         let stat_failed = |error| {
             ClassifiedError::new(
                 ErrorClass::of_read(&error),
-                format!("can't stat {path}: {error}; is the disk mounted?"),
+                format!("can't access the data directory {path}: {error}. Check that its disk is mounted"),
             )
         };
         let identities = [identity(&directory).map_err(stat_failed)?, identity(&lock).map_err(stat_failed)?];
         let is_in_memory =
             statfs(&directory).is_ok_and(|disk| MEMORY_FILESYSTEMS.contains(&(disk.f_type as u32)));
         if is_in_memory {
-            warn!(%path, "the data directory is in memory (tmpfs), and is lost when this host stops: is the disk mounted?");
+            warn!(
+                %path,
+                hint = "check that the intended disk is mounted",
+                "the data directory is in memory (tmpfs), and will be lost when this host stops"
+            );
         }
         write_lock_holder(&lock, node);
         Ok(DataDir {
@@ -128,7 +132,10 @@ impl DataDir {
             self.was_read_only ^= true;
             match self.was_read_only {
                 true => {
-                    error!("its disk has become read-only: see the kernel's log, and mount it for writing")
+                    error!(
+                        hint = "check the kernel log, and remount the disk read-write",
+                        "the disk of the data directory has become read-only"
+                    )
                 }
                 false => info!("the disk is writable again"),
             }
@@ -160,7 +167,8 @@ impl DataDir {
             && let Ok(lock) = lock_file(&self.directory)
         {
             warn!(
-                "the lock file was deleted, and is made again: keep cleaners of old files out of the data directory"
+                hint = "exclude the data directory from jobs that delete old files",
+                "recreated the lock file, which was deleted"
             );
             write_lock_holder(&self.lock, self.node);
             (self._new_lock, self.lock_was_missing) = (Some(lock.into()), false);
@@ -230,10 +238,10 @@ fn restrict_permissions(directory: &Path) {
     }
     match fs::set_permissions(directory, fs::Permissions::from_mode(0o700)) {
         Ok(()) => {
-            info!(%path, before = %format!("{mode:o}"), "other users may no longer read the data directory")
+            info!(%path, before = %format!("{mode:o}"), "removed other users' access to the data directory")
         }
         Err(error) => {
-            warn!(%path, %error, "other users may read the data directory, and this process can't change that")
+            warn!(%path, %error, "can't remove other users' access to the data directory")
         }
     }
 }

@@ -326,7 +326,7 @@ where
             let done = self
                 .process
                 .release(batch, &mut self.disk, || start.elapsed())
-                .map_err(|error| self.storage_failure("make its records durable", &error))?;
+                .map_err(|error| self.storage_failure("sync its records to disk", &error))?;
             now = done.at;
             self.send(done)?;
         }
@@ -336,14 +336,14 @@ where
             match self.process.wake(now, &mut self.disk, || start.elapsed()) {
                 Ok(Some(done)) => self.send(done)?,
                 Ok(None) => self.execute_commands(),
-                Err(error) => return Err(self.storage_failure("make its records durable", &error)),
+                Err(error) => return Err(self.storage_failure("sync its records to disk", &error)),
             }
         }
 
         self.flush();
         self.process
             .maintain(now, &mut self.disk)
-            .map_err(|error| self.storage_failure("keep its storage in order", &error))?;
+            .map_err(|error| self.storage_failure("maintain its storage", &error))?;
         self.process.time_maintenance(now, || start.elapsed());
         if self.version_retry_at.is_some_and(|at| at <= now) {
             self.keep_cluster_version(now)?;
@@ -649,7 +649,9 @@ where
                 if let Some(total) = complaints.refused.record(now) {
                     warn!(
                         ?user,
-                        total, "refused what no user may ask for: it needs the cluster's own client.pem"
+                        total,
+                        "refused an administrative request from a user: it requires the cluster's own \
+                             client.pem"
                     );
                 }
             }
@@ -677,7 +679,7 @@ where
         role.end_of_batch(&mut batch);
 
         let done = self.process.release(batch, &mut self.disk, || start.elapsed());
-        let done = done.map_err(|error| self.storage_failure("make its records durable", &error))?;
+        let done = done.map_err(|error| self.storage_failure("sync its records to disk", &error))?;
         self.send(done)
     }
 
@@ -710,7 +712,7 @@ where
         // Keep only the status. The request changes nothing, so other output can be discarded.
         let released = effects.release_all(&mut self.disk);
         let (released, _control) =
-            released.map_err(|error| self.storage_failure("answer for its status", &error))?;
+            released.map_err(|error| self.storage_failure("report its status", &error))?;
 
         let status = released.messages.into_iter().find_map(|(_, message)| match message {
             Message::Client(ToClient::Status { status, .. }) => Some(status),
@@ -763,8 +765,8 @@ where
 
     fn storage_failure(&self, what: &str, error: &dyn Display) -> Halt {
         HaltCause::Failed.because(format!(
-            "S3: {} could not {what}: {error}; nothing that depends on it was sent, and it isn't tried again; check the \
-             disk (is the disk mounted? Has it free space?), then start this process again",
+            "S3: {} could not {what}: {error}. It stopped without acknowledging anything that depends on \
+             this. Check that the disk is mounted, works and has free space, then restart this process",
             self.process.network.node
         ))
     }

@@ -166,9 +166,11 @@ impl HealthMonitor {
             let is_over = now >= *seen_at + WINDOW;
             match peer {
                 _ if !is_over => {}
-                Some(peer) if network.is_connected(*peer) => info!(%peer, "answers promptly again"),
+                Some(peer) if network.is_connected(*peer) => {
+                    info!(%peer, "a slow peer is responding normally again")
+                }
                 Some(_) => {}
-                None => info!("its {kind} is quick again"),
+                None => info!(%kind, "this process or its disk is no longer slow"),
             }
             !is_over
         });

@@ -18,20 +18,20 @@ pub(crate) fn after(kind: RoleKind) -> String {
     };
     let mut text = format!(
         "Example:\n  synod-{name} --cluster deploy/local.toml --id 1{data_dir}\n\n\
-         Settings come from the flag, then the environment, then the cluster file. Every tuning key\n\
+         Flags override environment variables, which override the cluster file. Every tuning key\n\
          can be set by --set KEY=VALUE, by the variable SYNOD_<KEY> in capitals\n\
-         (SYNOD_THRIFTY_MS=5), or under [tuning] in the file. Unknown keys are refused\n\
-         in flags and file; unknown variables are named in the log. [limits] are fixed when\n\
+         (SYNOD_THRIFTY_MS=5), or under [tuning] in the file. Unknown keys in flags or in\n\
+         the file are errors, and unknown variables are logged. [limits] are fixed when\n\
          the cluster is formed, but `synod admin limit` allows larger values.\n\
          `synod admin change` changes members and quorums.\n\n\
-         Below 4 GiB of memory, the defaults of caches and queues shrink. The memory is the least\n\
-         of the cgroup's limit, the rlimits and the machine's, unless --set memory_bytes=N says.\n\n\
+         Below 4 GiB of memory, caches and queues are smaller by default. The memory size is the\n\
+         smallest of the cgroup limit, the rlimits and physical memory, or --set memory_bytes=N.\n\n\
          Learners log requests that take longer than --set slow_request_ms=300, with their keys\n\
          if slow_request_keys=true. With audit_log=true, they log every write.\n\n\
          Acceptors and learners check their files every --set scrub_interval_s=86400 seconds,\n\
-         and read at most scrub_bytes_per_s=16777216 for that.\n\n\
+         reading at most scrub_bytes_per_s=16777216 bytes per second (16 MiB/s).\n\n\
          SIGTERM and SIGINT stop the process cleanly. Exit codes: 0 stopped as asked, 1 failed,\n\
-         2 started wrongly, 3 its data can't be used; after 2 and 3, starting it again won't help.\n\
+         2 invalid flags or configuration, 3 unusable data. After 2 or 3, restarting won't help.\n\
          Log lines go to standard error; \"{READY}\" means that it is ready.\n\n\
          Tuning keys with their defaults (_ms: milliseconds; _bytes: bytes; others: a count):\n"
     );

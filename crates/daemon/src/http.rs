@@ -45,12 +45,15 @@ pub(crate) async fn serve(
 
     let service = service_fn(|request| async move {
         let (code, text) = match request.uri().path() {
-            "/metrics" if is_barred => {
-                (StatusCode::FORBIDDEN, "ask at a client URL, or at --listen-metrics-urls\n".into())
-            }
+            "/metrics" if is_barred => (
+                StatusCode::FORBIDDEN,
+                "/metrics isn't served on this port: use a client URL, or one of --listen-metrics-urls\n"
+                    .into(),
+            ),
             "/metrics" if is_local && is_foreign(&request, cluster, hosts) => {
-                let text = "ask for an IP address, localhost, or a name in the cluster file; to allow \
-                            another name, start this process with --host-whitelist NAME\n";
+                let text = "the host name in this request isn't allowed: use an IP address, localhost, or a name \
+                     in the cluster file. To allow another name, start this process with --host-whitelist \
+                     NAME\n";
                 (StatusCode::MISDIRECTED_REQUEST, text.into())
             }
             _ => route(request.uri(), is_trusted, probes).await,
@@ -85,10 +88,16 @@ async fn route(uri: &Uri, is_trusted: bool, probes: &Probes) -> (StatusCode, Str
         "/readyz" => probes.readiness().await.map(|()| "ok\n".into()),
         "/metrics" if is_trusted => probes.metrics().await,
         "/metrics" => {
-            let text = "only for this host, or over TLS with a certificate of the cluster\n";
+            let text = "/metrics is only served to this host, or over TLS to clients with a certificate of the \
+                 cluster\n";
             return (StatusCode::FORBIDDEN, text.into());
         }
-        _ => return (StatusCode::NOT_FOUND, "here are /metrics, /livez and /readyz\n".into()),
+        _ => {
+            return (
+                StatusCode::NOT_FOUND,
+                "not found: the available paths are /metrics, /livez and /readyz\n".into(),
+            );
+        }
     };
     match page {
         Ok(text) => (StatusCode::OK, text),

@@ -35,7 +35,7 @@ pub(crate) fn start(node: String, format: LogFormat, filter: EnvFilter) {
             log::flush();
             std::process::exit(1);
         }
-        error!(%node, place = %place(panic), "stopped by a broken assertion; nothing more is sent: {}", panic_text(panic));
+        error!(%node, place = %place(panic), "stopping because an internal assertion failed; please report this bug: {}", panic_text(panic));
         log::flush();
         std::process::abort();
     }));

@@ -81,94 +81,144 @@ pub(crate) fn render(snapshot: &MetricsSnapshot) -> MetricsPage {
             let quorums = &snapshot.cluster.quorums;
             page.gauge(
                 "quorum",
-                "Open acceptors without which nobody can lead or write",
+                "Number of voting acceptors needed to elect a leader and commit writes",
                 quorums.phase1().max(quorums.phase2()),
             );
-            page.gauge("acceptor_open", "Whether it votes", u8::from(is_open(&status.formation)));
+            page.gauge(
+                "acceptor_open",
+                "Whether this acceptor has joined a cluster and can vote",
+                u8::from(is_open(&status.formation)),
+            );
             page.gauge(
                 "acceptor_disk_full",
-                "Whether its disk is full, so that it votes on nothing new",
+                "Whether this acceptor is refusing new votes because its disk is full",
                 u8::from(status.full),
             );
             page.ballot(
                 "acceptor_promised_round",
-                "Round of the ballot that it has promised",
+                "Round of the highest ballot that this acceptor has promised",
                 status.promised,
             );
-            page.slot("acceptor_highest_slot", "Highest slot that it voted on", status.highest);
-            page.slot("acceptor_held_slot", "Up to here it has every chosen slot", status.held);
-            page.slot("acceptor_floor_slot", "First slot that it keeps", status.floor);
+            page.slot(
+                "acceptor_highest_slot",
+                "Highest log slot in which this acceptor has voted",
+                status.highest,
+            );
+            page.slot(
+                "acceptor_held_slot",
+                "Log slot up to which this acceptor has every chosen value",
+                status.held,
+            );
+            page.slot(
+                "acceptor_floor_slot",
+                "First log slot that this acceptor keeps after log truncation",
+                status.floor,
+            );
         }
         Status::Proposer(status) => {
-            page.gauge("proposer_leading", "Whether it leads", u8::from(status.phase == PhaseName::Leading));
+            page.gauge(
+                "proposer_leading",
+                "Whether this proposer is the leader",
+                u8::from(status.phase == PhaseName::Leading),
+            );
             page.ballot(
                 "proposer_round",
-                "Round of its ballot, or of the highest that it knows; each election raises it",
+                "Round of the highest ballot that this proposer knows; increases with each election",
                 status.ballot,
             );
             page.slot(
                 "proposer_chosen_slot",
-                "While it leads: every slot up to here is chosen",
+                "Log slot up to which all slots are chosen (committed); reported by the leader",
                 status.chosen,
             );
-            page.gauge("proposer_slots_in_flight", "Slots that it has asked votes for", status.in_flight);
-            page.gauge("proposer_queued_bytes", "Commands that wait for a slot", status.queued_bytes);
+            page.gauge(
+                "proposer_slots_in_flight",
+                "Number of log slots that are proposed but not yet chosen",
+                status.in_flight,
+            );
+            page.gauge(
+                "proposer_queued_bytes",
+                "Size of the commands that are waiting to be proposed, in bytes",
+                status.queued_bytes,
+            );
             page.gauge(
                 "proposer_retained_bytes",
-                "Chosen values that learners may still need",
+                "Size of the chosen values that are kept for learners that may still need them, in bytes",
                 status.retained_bytes,
             );
             page.gauge(
                 "proposer_learners",
-                "Learners to which it streams chosen slots",
+                "Number of learners to which this proposer streams chosen log slots",
                 status.learners.len(),
             );
             page.durations(
                 "proposer_choose_seconds",
-                "From the first request for votes until the slot is chosen",
+                "Time from proposing a log slot until it is chosen (committed)",
                 &snapshot.counts.chosen,
             );
         }
         Status::Learner(status) => {
             page.slot(
                 "learner_applied_slot",
-                "Highest slot whose commands have taken effect here",
+                "Highest log slot that this learner has applied",
                 status.applied,
             );
-            page.slot("learner_known_slot", "Highest slot that it knows to be chosen", status.known);
-            page.slot("learner_synced_slot", "Up to here its state is on disk", status.synced);
-            page.gauge("learner_keys", "Keys that exist", status.keys);
+            page.slot(
+                "learner_known_slot",
+                "Highest log slot that this learner knows to be chosen (committed)",
+                status.known,
+            );
+            page.slot(
+                "learner_synced_slot",
+                "Log slot of this learner's last checkpoint on disk",
+                status.synced,
+            );
+            page.gauge("learner_keys", "Number of keys in the store", status.keys);
             page.gauge("learner_state_bytes", "Approximate size of the keys and their values", status.bytes);
-            page.gauge("learner_sessions", "Sessions that are open", status.sessions);
-            page.gauge("learner_waiting_reads", "Reads that wait for slots", status.waiting_reads);
+            page.gauge("learner_sessions", "Number of open client sessions", status.sessions);
+            page.gauge(
+                "learner_waiting_reads",
+                "Number of reads that are waiting for this learner to apply more of the log",
+                status.waiting_reads,
+            );
             page.gauge(
                 "learner_in_doubt",
-                "Whether its state differs from others', so that it answers nobody",
+                "Whether this learner has stopped serving clients because its state differs from another \
+                 learner's",
                 u8::from(status.in_doubt),
             );
             page.gauge(
                 "learner_disk_full",
-                "Whether its disk has no space for a checkpoint",
+                "Whether this learner's disk has no space for a checkpoint",
                 u8::from(status.full),
             );
             let fetched = status.transfer.as_ref().map_or(0, |transfer| transfer.bytes);
             page.gauge(
                 "learner_transferred_bytes",
-                "How much of the state it has fetched; 0 if it fetches none",
+                "Bytes received of the snapshot that this learner is fetching; 0 if it isn't fetching one",
                 fetched,
             );
             page.counter(
                 "learner_history_truncations_total",
-                "Times that a small, full or slow disk has cut its history short",
+                "Number of times that old revisions were dropped early because the disk was small, full \
+                 or slow",
                 snapshot.history_truncations,
             );
             let (quota, used) = status.total.map_or((0, 0), |quota| (quota.most_bytes, quota.bytes));
             page.gauge("learner_quota_bytes", "The storage quota; 0 if there is none", quota);
             page.gauge("learner_quota_used_bytes", "Bytes that count towards the storage quota", used);
-            page.counter("learner_writes_total", "Writes that it answered", snapshot.counts.writes);
-            page.counter("learner_reads_total", "Reads that it answered", snapshot.counts.reads);
+            page.counter(
+                "learner_writes_total",
+                "Number of writes that this learner has answered",
+                snapshot.counts.writes,
+            );
+            page.counter(
+                "learner_reads_total",
+                "Number of reads that this learner has answered",
+                snapshot.counts.reads,
+            );
             page.0
-                .gauge("synod_learner_engine", "Where its keys are")
+                .gauge("synod_learner_engine", "Storage engine that this learner uses, as a label")
                 .labelled([("engine", &status.engine)], 1.0);
             snapshot.memory.iter().for_each(|memory| page.memory(memory));
         }
@@ -226,24 +276,32 @@ impl Page {
     }
 
     fn memory(&mut self, memory: &MemoryReport) {
-        self.gauge("learner_memory_limit_bytes", "Memory that its process may use", memory.limit_bytes);
-        self.gauge("learner_memory_used_bytes", "How much of that is taken", memory.used_bytes);
+        self.gauge(
+            "learner_memory_limit_bytes",
+            "Memory limit of this learner's process, in bytes",
+            memory.limit_bytes,
+        );
+        self.gauge(
+            "learner_memory_used_bytes",
+            "Memory in use that counts towards the limit of this learner's process, in bytes",
+            memory.used_bytes,
+        );
         self.gauge(
             "learner_move_blocked",
-            "Whether its keys are outgrowing its memory, and it can't move to the disk engine",
+            "Whether this learner is running out of memory and can't switch to the disk engine",
             u8::from(memory.warning.is_some()),
         );
     }
 
     fn symptoms_and_sites(&mut self, MetricsSnapshot { symptoms, peers, site_losses, .. }: &MetricsSnapshot) {
-        self.0.gauge("synod_slow", "Whether its disk or its process has been slow in the last seconds");
+        self.0.gauge("synod_slow", "Whether this process or its disk has been slow in the last few seconds");
         for part in ["disk", "process"] {
             self.0.labelled([("part", part)], f64::from(symptoms.iter().any(|it| it.kind() == part)));
         }
 
         self.0.gauge(
             "synod_peer_slow",
-            "Whether this peer is connected, and answers far later than usual or not at all",
+            "Whether this peer is connected, but responds much more slowly than usual or not at all",
         );
         for PeerStatus { node, is_up, .. } in peers {
             let is_slow = *is_up && symptoms.iter().any(|it| it.peer() == Some(*node));
@@ -252,7 +310,7 @@ impl Page {
 
         self.0.gauge(
             "synod_site_may_be_lost",
-            "While it leads: whether the cluster would serve on without this site",
+            "Whether the cluster would stay available if this site failed; reported by the leader",
         );
         for (site, obstacle) in site_losses {
             self.0.labelled([("site", site)], f64::from(obstacle.is_none()));
@@ -265,16 +323,16 @@ impl Page {
         let counts = &snapshot.complaints;
         let labels =
             [("node", &node), ("cluster", &snapshot.cluster.name), ("version", &snapshot.health.version)];
-        self.0.gauge("synod_info", "What runs here").labelled(labels, 1.0);
+        self.0.gauge("synod_info", "Identity of this process, as labels").labelled(labels, 1.0);
         self.0
-            .gauge("synod_release_info", "The release of this program, and its commit")
+            .gauge("synod_release_info", "Release and commit of this program, as labels")
             .labelled([("release", synod_console::RELEASE)], 1.0);
 
         let known = snapshot.cluster_version;
         let newest = ClusterVersion::NEWEST;
         self.gauge(
             "cluster_version",
-            "The cluster version; 0 until it has learned one",
+            "Cluster version in effect; 0 until this process has learned it",
             known.map_or(0, ClusterVersion::number),
         );
         self.gauge(
@@ -284,27 +342,27 @@ impl Page {
         );
         self.gauge(
             "upgrade_pending",
-            "Whether features of this release wait for `synod admin upgrade`",
+            "Whether features of this release stay disabled until `synod admin upgrade` is run",
             u8::from(known.is_some_and(|known| known < newest)),
         );
 
-        self.durations(
-            "turn_seconds",
-            "How long everybody else waited while messages were handled",
-            &snapshot.counts.turns,
-        );
+        self.durations("turn_seconds", "Duration of one iteration of the event loop", &snapshot.counts.turns);
         if let Some(SpareDisks { acceptors, learners }) = snapshot.spare_disks {
-            self.0.gauge("synod_spare_disks", "While it leads: disks of this kind that may be lost");
+            self.0.gauge(
+                "synod_spare_disks",
+                "Number of disks of this kind that the cluster can lose and keep working; reported by \
+                 the leader",
+            );
             self.0.labelled([("kind", "acceptor")], acceptors.to_f64());
             self.0.labelled([("kind", "learner")], learners.to_f64());
         }
 
-        self.gauge("connections", "Connections with processes and clients", snapshot.connections);
-        self.0.gauge("synod_peer_up", "Whether this process of the cluster is connected");
+        self.gauge("connections", "Number of open connections to peers and clients", snapshot.connections);
+        self.0.gauge("synod_peer_up", "Whether this peer is connected");
         for PeerStatus { node, is_up, .. } in &snapshot.peers {
             self.0.labelled([("peer", node)], f64::from(*is_up));
         }
-        self.0.gauge("synod_peer_answer_seconds", "How soon it answers");
+        self.0.gauge("synod_peer_answer_seconds", "Round-trip time to this peer");
         for PeerStatus { node, round_trip, .. } in &snapshot.peers {
             if let Some(round_trip) = round_trip {
                 self.0.labelled([("peer", node)], round_trip.as_secs_f64());
@@ -313,65 +371,71 @@ impl Page {
 
         self.counter(
             "callers_refused_total",
-            "Callers that were refused, or left before their hello",
+            "Number of incoming connections that were refused, or that closed before completing the \
+             handshake",
             counts.refused.count(),
         );
         self.counter(
             "nonsense_total",
-            "Connections closed because of bytes that are no message",
+            "Number of connections that were closed because of a malformed message",
             counts.garbage.count(),
         );
         self.counter(
             "messages_dropped_total",
-            "Messages dropped because the other side reads too slowly",
+            "Number of messages that were dropped because the receiver read too slowly",
             snapshot.dropped,
         );
         self.counter(
             "namesakes_total",
-            "Calls that another process made in this one's name",
+            "Number of connection attempts by another process that uses this process's id",
             counts.namesake.count(),
         );
-        self.counter("sent_bytes_total", "Bytes sent", snapshot.sent_bytes);
-        self.counter("received_bytes_total", "Bytes of messages received", snapshot.received_bytes);
+        self.counter("sent_bytes_total", "Bytes sent to peers and clients", snapshot.sent_bytes);
+        self.counter(
+            "received_bytes_total",
+            "Bytes of messages received from peers and clients",
+            snapshot.received_bytes,
+        );
 
         if let Some(until) = snapshot.health.certified_until {
             self.gauge(
                 "certificate_end_seconds",
-                "When the first certificate that it relies on ends, in seconds since 1970",
+                "Earliest expiry time of the certificates that this process relies on, in seconds since 1970",
                 until,
             );
         }
 
         if let (Some(directory), Some(free_bytes)) = (&snapshot.directory, snapshot.health.free_bytes) {
-            self.durations(
-                "sync_seconds",
-                "How long the disk takes to sync what must be durable",
-                &snapshot.counts.synced,
+            self.durations("sync_seconds", "Duration of syncs to disk", &snapshot.counts.synced);
+            self.gauge("data_bytes", "Size of the data directory, in bytes", used_bytes(directory));
+            self.gauge(
+                "disk_free_bytes",
+                "Free space on the disk of the data directory, in bytes",
+                free_bytes,
             );
-            self.gauge("data_bytes", "Size of its data directory", used_bytes(directory));
-            self.gauge("disk_free_bytes", "Free space on that disk", free_bytes);
         }
 
         if let Some(scrub) = &snapshot.scrub {
             let last = scrub.last.clone().unwrap_or_default();
             self.gauge(
                 "scrub_end_seconds",
-                "When its last scrub ended, in seconds since 1970; 0 before the first",
+                "Time when the last scrub (check of the data files) ended, in seconds since 1970; 0 \
+                 before the first",
                 last.ended_s,
             );
             self.gauge(
                 "scrub_unchecked_files",
-                "Files that its last scrub couldn't read",
+                "Number of files that the last scrub (check of the data files) couldn't read",
                 last.unchecked.len() as u64,
             );
             self.counter(
                 "scrub_corrupt_files_total",
-                "Corrupt files that its scrubs or other reads have found",
+                "Number of corrupt files found by scrubs or other reads",
                 scrub.found_total,
             );
             self.gauge(
                 "corrupt",
-                "Whether it has corrupt data that isn't repaired yet",
+                "Whether this process has corrupt data that isn't repaired yet",
                 u8::from(!scrub.unrepaired.is_empty()),
             );
         }

@@ -237,11 +237,9 @@ impl Probes {
 fn add_role(page: &mut MetricsPage, node: NodeId, metrics: Option<MetricsPage>, condition: &Condition) {
     let is_up = metrics.is_some();
     let mut part = metrics.unwrap_or_default();
-    part.gauge("synod_role_up", "Whether this role of a server runs and answers").value(is_up.into());
-    part.gauge(
-        "synod_healthy",
-        "Whether the cluster can rely on this role of a server, and it raises no alarm",
-    )
-    .value(condition.is_healthy(node).into());
+    part.gauge("synod_role_up", "Whether this role of the server is running and responding")
+        .value(is_up.into());
+    part.gauge("synod_healthy", "Whether this role of the server is ready and has no active alarm")
+        .value(condition.is_healthy(node).into());
     page.merge(part, Some(&node.to_string()));
 }

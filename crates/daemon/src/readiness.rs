@@ -25,7 +25,7 @@ pub(crate) fn read_timeout(disk_delay: Duration) -> Duration {
 }
 
 pub(crate) const NO_READ: &str = "it can't serve a linearizable read within a second";
-const LOADING: &str = "a backup is being restored into its cluster; `synod status` says what to do";
+const LOADING: &str = "a backup is being restored into its cluster";
 
 /// The result of a probe, with the reason if the learner isn't ready.
 pub(crate) type Readiness = Result<(), &'static str>;

@@ -111,7 +111,11 @@ impl Scrubber {
             match finding {
                 Finding::Corrupt(file, why) => {
                     if storage.on_corrupt_file(role, &file)? {
-                        error!(file, %why, "a scrub has found a corrupt file; check the disk, and see `synod status` for the repair");
+                        error!(
+                            file, %why,
+                            hint = "check the disk, and follow the repair with `synod status`",
+                            "a scrub found a corrupt file"
+                        );
                         self.history.record_corruption(file);
                     }
                 }

@@ -68,8 +68,8 @@ impl ServerCluster {
         let both = Vec::from_iter(self.affiliation.own().into_iter().chain(stored));
         match judge(Caller::Server(&both), &Sightings::default()) {
             Verdict::Refuse(Reason::MixedData(own, stored)) => Err(Failure::data(format!(
-                "S12: this learner's data directory belongs to cluster {stored}, but its server to {own}: nothing was changed; \
-                 give it its own directory back, or an empty one"
+                "S12: this learner's data directory belongs to cluster {stored}, but its server belongs \
+                 to cluster {own}. Give the learner its original directory, or an empty one"
             ))),
             _ => Ok(()),
         }

@@ -149,11 +149,19 @@ pub fn begin_server(log: &str, format: LogFormat) -> Result<(), Failure> {
 pub fn warn_of_settings(cluster: &Cluster, settings: &Settings, unknown: &[String]) {
     if !cluster.retired.is_empty() {
         let keys = cluster.retired.join(", ");
-        warn!(%keys, "ignores these keys of [tuning]: these timeouts follow the network by themselves; delete the keys");
+        warn!(
+            %keys,
+            hint = "delete these keys",
+            "ignoring obsolete [tuning] keys: these timeouts now adapt to the network automatically"
+        );
     }
     if !settings.clamped_tuning.is_empty() {
         let values = settings.clamped_tuning.join(", ");
-        warn!(%values, "uses these values of [tuning], because a cluster doesn't work with the given ones; write them instead");
+        warn!(
+            %values,
+            hint = "put these values into the configuration",
+            "adjusted [tuning] values, because a cluster can't work with the configured ones"
+        );
     }
 
     let mut unknown = unknown.to_vec();
@@ -162,7 +170,11 @@ pub fn warn_of_settings(cluster: &Cluster, settings: &Settings, unknown: &[Strin
     }
     if !unknown.is_empty() {
         let variables = unknown.join(", ");
-        warn!(%variables, "ignores variables that this program doesn't know; --help lists those that it does");
+        warn!(
+            %variables,
+            hint = "--help lists the supported variables",
+            "ignoring unknown environment variables"
+        );
     }
     // With etcd's flags, one warning covers the ports for clients too.
     if cluster.protection == Protection::Insecure && cluster.name != LIKE_ETCD {

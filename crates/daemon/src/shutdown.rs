@@ -10,9 +10,7 @@ use crate::service::Stop;
 /// Calls `stop` at a signal, and with `lifeline` also at the end of standard input. Call it inside
 /// the runtime.
 pub(crate) fn watch(lifeline: bool, stop: &Stop) -> Result<(), Failure> {
-    let cannot = |error| {
-        Failure::fatal(format!("cannot watch for signals: {error}; nothing was started; start it again"))
-    };
+    let cannot = |error| Failure::fatal(format!("cannot install signal handlers: {error}"));
     for (kind, name) in [(SignalKind::terminate(), "SIGTERM"), (SignalKind::interrupt(), "SIGINT")] {
         let mut signals = signal(kind).map_err(cannot)?;
         let stop = Stop::clone(stop);
@@ -24,12 +22,12 @@ pub(crate) fn watch(lifeline: bool, stop: &Stop) -> Result<(), Failure> {
     let mut hangups = signal(SignalKind::hangup()).map_err(cannot)?;
     tokio::spawn(async move {
         while hangups.recv().await.is_some() {
-            info!("ignores SIGHUP: log lines go to standard error, and there is no file to open again");
+            info!("ignoring SIGHUP: logs go to standard error, so there is no log file to reopen");
         }
     });
     if lifeline {
         let stop = Stop::clone(stop);
-        synod_console::on_end_of_input(move || stop("lifeline closed"));
+        synod_console::on_end_of_input(move || stop("standard input was closed (--lifeline)"));
     }
     Ok(())
 }

@@ -330,7 +330,8 @@ impl<M: Payload + Send + 'static> Transport<M> {
 
 fn too_old(peer: NodeId, version: ClusterVersion) -> String {
     format!(
-        "{peer} runs a release that doesn't support cluster version {version}: start it with a newer release"
+        "{peer} runs a release that doesn't support cluster version {version}: upgrade {peer} to a newer \
+         release"
     )
 }
 

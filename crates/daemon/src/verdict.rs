@@ -50,7 +50,7 @@ pub(crate) fn read(directory: &Path) -> Option<Halt> {
         // caller gets an error when it opens the directory.
         Err(_) if !file.exists() => None,
         Err(error) => Some(HaltCause::Unusable.because(format!(
-            "this acceptor was stopped permanently, and the reason in {} can't be read: {error}",
+            "this acceptor was stopped permanently, and the file with the reason, {}, can't be read: {error}",
             file.display()
         ))),
     }
@@ -64,7 +64,7 @@ pub(crate) fn read(directory: &Path) -> Option<Halt> {
 fn with_file_path(directory: &Path, Halt { cause, fact }: Halt) -> Halt {
     let file = directory.join(FILE);
     cause.because(if cause == HaltCause::Displaced {
-        format!("{fact}; a server starts with this data only after you delete {}", file.display())
+        format!("{fact}. To start a server with this data anyway, delete {}", file.display())
     } else {
         format!("{} says: {fact}", file.display())
     })
@@ -89,7 +89,10 @@ fn decode_legacy(text: &str) -> Halt {
     } else if text.starts_with("M10: ") {
         HaltCause::Removed.because(text)
     } else if text.is_empty() {
-        HaltCause::LostVotes.because("its cluster has stopped it, and the disk was too full for the reason")
+        HaltCause::LostVotes.because(
+            "the cluster stopped this acceptor permanently (the reason wasn't recorded, because the disk \
+             was full)",
+        )
     } else {
         HaltCause::LostVotes.because(text.trim_end_matches(NEW_DISK_ADVICE).trim_end_matches("; "))
     }

@@ -44,15 +44,15 @@ pub fn read(directory: &Path) -> Result<Option<ClusterVersion>, ClassifiedError>
         Some(version) if version > ClusterVersion::NEWEST => Err(ClassifiedError::new(
             ErrorClass::Wrong,
             format!(
-                "{} has cluster version {version}, and this release supports up to {}: nothing was changed; start the release \
-                 that wrote it",
+                "{} has cluster version {version}, but this release only supports versions up to {}. \
+                 Start the release that wrote it",
                 directory.display(),
                 ClusterVersion::NEWEST
             ),
         )),
         Some(version) => Ok(Some(version)),
         None => {
-            tracing::warn!(path = %path.display(), "ignores a damaged file, and learns the cluster version from its peers");
+            tracing::warn!(path = %path.display(), "ignoring a corrupt file; the cluster version will be learned from peers");
             Ok(None)
         }
     }

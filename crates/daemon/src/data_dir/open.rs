@@ -103,7 +103,7 @@ fn refuse_other_role(node: NodeId, path: &Path) -> Result<(), ClassifiedError> {
         Ok(roles) if !roles.is_empty() && !roles.contains(&own) => {
             let name = lock_holder(&path.join(LOCK)).map(|name| format!(" ({name})")).unwrap_or_default();
             let text = format!(
-                "{shown} is the directory of {other}{name}, not of {node}: nothing was changed; give {node} its own --data-dir"
+                "{shown} is the directory of {other}{name}, not of {node}. Give {node} its own --data-dir"
             );
             Err(ClassifiedError::new(ErrorClass::Wrong, text))
         }

@@ -19,7 +19,7 @@ pub(crate) fn read(directory: &Path) -> PlacementEdits {
         content => content.ok().and_then(|content| PlacementEdits::from_file(&content)),
     };
     edits.unwrap_or_else(|| {
-        tracing::warn!(path = %path.display(), "ignores an unreadable file, and learns sites and priorities from its peers");
+        tracing::warn!(path = %path.display(), "ignoring an unreadable file; sites and priorities will be learned from peers");
         PlacementEdits::default()
     })
 }

@@ -60,7 +60,11 @@ where
             && self.disk.unrepaired(&self.process.role).is_empty()
         {
             for file in find_corrupt_files(&data.directory(), self.disk.scrub_targets(&self.process.role)) {
-                tracing::error!(file, "a file is corrupt, so the stop waits for its repair; check the disk");
+                tracing::error!(
+                    file,
+                    hint = "check the disk",
+                    "found a corrupt file; delaying shutdown until it is repaired"
+                );
                 let begun = self.disk.on_corrupt_file(&mut self.process.role, &file);
                 if begun.map_err(|error| self.storage_failure("repair a corrupt file", &error))?
                     && let Some(scrubber) = &self.scrubber

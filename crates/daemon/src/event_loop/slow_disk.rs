@@ -100,6 +100,6 @@ where
         let first_reading = Cell::new(Some(began));
         let clock = || first_reading.take().unwrap_or_else(Instant::now) - start;
         let done = self.process.release(batch, &mut self.disk, clock);
-        self.send(done.map_err(|error| self.storage_failure("make its records durable", &error))?)
+        self.send(done.map_err(|error| self.storage_failure("sync its records to disk", &error))?)
     }
 }

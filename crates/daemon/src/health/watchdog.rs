@@ -134,11 +134,14 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
             ticks += 1;
             if ticks == BLOCKED_TICKS && !was_blocked {
                 let cause = match node {
-                    NodeId::Proposer(_) | NodeId::Client(_) => "its process is slow",
-                    NodeId::Acceptor(_) => "its disk is slow, or hangs",
-                    NodeId::Learner(_) => "its disk hangs, or its process is slow",
+                    NodeId::Proposer(_) | NodeId::Client(_) => "the process is slow",
+                    NodeId::Acceptor(_) => "the disk is slow or hanging",
+                    NodeId::Learner(_) => "the disk is hanging, or the process is slow",
                 };
-                warn!("has answered nobody for {:?}: {cause}", TICK * ticks);
+                warn!(
+                    blocked_for = ?(TICK * ticks), likely_cause = cause,
+                    "the event loop is blocked, so no messages are being handled"
+                );
             }
         }
         was_blocked = ticks >= BLOCKED_TICKS;

@@ -40,7 +40,7 @@ async fn s3_nothing_is_sent_when_the_disk_fails() {
     send(&mut learner, [quorum_read(1)]);
     let failure = with_timeout(acceptor.task).await.unwrap().unwrap_err();
     let text = failure.to_string();
-    assert!(text.contains("S3: a1") && text.contains("no more blocks") && text.contains("isn't tried again"));
+    assert!(text.contains("S3: a1") && text.contains("no more blocks") && text.contains("It stopped"));
     assert_eq!(failure.exit_code(), 1);
     assert!(is_closed(&mut learner).await, "no reply may have left");
     assert!(is_closed(&mut client).await, "nor that of another message of the batch");

@@ -71,14 +71,14 @@ fn mistakes_say_what_to_do() {
         assert!(text.contains(wanted), "{text}");
     }
     let unknown = load(&path, &["--id", "9"], &[]).unwrap_err().to_string();
-    assert!(unknown.contains("no acceptor with id 9; its ids are 1, 5; nothing was started"), "{unknown}");
+    assert!(unknown.contains("no acceptor with id 9 (the listed ids are 1, 5)"), "{unknown}");
     std::fs::remove_file(&path).unwrap();
     let gone = load(&path, &["--id", "1"], &[]).unwrap_err();
     assert!(
         gone.to_string().contains("cannot read the cluster file") && gone.to_string().contains("--cluster")
     );
     assert_eq!(Failure::from(gone).exit_code(), 2);
-    assert!(logging::filter("=x=").unwrap_err().to_string().contains("nothing was started; try info"));
+    assert!(logging::filter("=x=").unwrap_err().to_string().contains("hint: use a level such as `info`"));
 }
 
 #[test]
@@ -141,7 +141,7 @@ async fn an_address_in_use_is_reported_with_advice() {
             .err()
             .unwrap()
             .to_string()
-            .contains("this host doesn't have that address")
+            .contains("This host doesn't have that address")
     );
 }
 

@@ -42,7 +42,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
         if let Some(socket) =
             is_overflowing.then_some(to).or(slowest).and_then(|node| self.open.remove(&node))
         {
-            self.inputs.ended(socket.connection, "reads too slowly");
+            self.inputs.ended(socket.connection, "the peer reads too slowly");
         }
 
         let Some(socket) = self.open.get_mut(&to).filter(|_| queued_bytes <= max_bytes || busy.is_some())

@@ -68,7 +68,7 @@ pub(crate) async fn dial<M>(
     let called =
         synod_link::send_introduced(&cluster, Some(to), &address, (&greeting, introduction.as_ref())).await;
     if let (Greeting::Stop(..), Err(error)) = (&*greeting, &called) {
-        warn!(peer = %to, %error, "cannot send the stop order; retrying");
+        warn!(peer = %to, %error, "can't tell an acceptor with a rolled-back disk to stop; retrying");
     }
 
     match async { called?.read_greeting().await }.await {
@@ -113,7 +113,7 @@ pub(crate) async fn read<M: Payload>(
                     && !control.is_for_any_user()
                 {
                     inputs.chore(Chore::Forbidden(user.clone()));
-                    return inputs.ended(connection, "asked for what no user may");
+                    return inputs.ended(connection, "a user sent an administrative request");
                 }
                 // These two messages are hints that modify the client's next requests. They have no
                 // reply and may be frequent, so they are charged only their own size.
@@ -136,7 +136,7 @@ pub(crate) async fn read<M: Payload>(
                 if let Some(user) = &user {
                     let Some(signed) = message.by_user(user) else {
                         inputs.chore(Chore::Forbidden(user.clone()));
-                        return inputs.ended(connection, "asked for what no user may");
+                        return inputs.ended(connection, "a user sent an administrative request");
                     };
                     message = signed;
                 }
@@ -147,7 +147,7 @@ pub(crate) async fn read<M: Payload>(
                 inputs.chore(Chore::ReportTrace(from, ask, acquire(REPLY_CREDIT_BYTES).await))
             }
             Ok(Frame::Aside(TraceMessage::Events(_))) => {
-                return inputs.ended(connection, "sent events that nobody asked for");
+                return inputs.ended(connection, "the peer sent trace events that weren't requested");
             }
             Ok(Frame::Question) => inputs.send(Input::Ping(from)),
             Ok(Frame::Answer) => inputs.send(Input::Pong(connection)),

@@ -52,20 +52,28 @@ impl Endpoint {
         Port::bind(listen).await.map(start).map_err(|error| {
             let shares = self.cluster.nodes().any(|(other, address)| other != *node && address == listen);
             let advice = match error.kind() {
-                ErrorKind::AddrInUse if shares => "roles that share an address run in one synod-server".into(),
+                ErrorKind::AddrInUse if shares => {
+                    "Roles that share an address must run in one synod-server".into()
+                }
                 ErrorKind::AddrInUse => format!(
-                    "another process listens there; find it with `ss -ltnp`; if it is an \
-                     older {node}, stop it, else give one of them another address"
+                    "Find the process that listens there with `ss -ltnp`. If it is an older {node}, stop \
+                     it. Otherwise give one of the two another address"
                 ),
                 ErrorKind::AddrNotAvailable => format!(
-                    "this host doesn't have that address: start {node} on the host that the cluster file names, or set \
-                     --listen (SYNOD_LISTEN) to an address of this one"
+                    "This host doesn't have that address. Start {node} on the host that the cluster file \
+                     names, or set --listen (SYNOD_LISTEN) to an address of this host"
                 ),
-                ErrorKind::NotFound => "is the name right, and does the name server answer? With --listen (SYNOD_LISTEN) and an address, none is needed".into(),
-                ErrorKind::PermissionDenied => "this user may not use that port: take one above 1023".into(),
-                _ => "correct the address in the cluster file, or set --listen (SYNOD_LISTEN) to HOST:PORT".into(),
+                ErrorKind::NotFound => {
+                    "Check the host name and DNS, or set --listen (SYNOD_LISTEN) to an IP address and port"
+                        .into()
+                }
+                ErrorKind::PermissionDenied => {
+                    "This user isn't allowed to use that port. Choose a port above 1023".into()
+                }
+                _ => "Correct the address in the cluster file, or set --listen (SYNOD_LISTEN) to HOST:PORT"
+                    .into(),
             };
-            Failure::fatal(format!("{node} cannot listen on {listen}: {error}; nothing was changed; {advice}"))
+            Failure::fatal(format!("{node} cannot listen on {listen}: {error}. {advice}"))
         })
     }
 }
@@ -132,7 +140,7 @@ pub(crate) fn fit_connections_to_fd_limit(cluster: &mut Cluster, roles: usize) {
     let max =
         files.saturating_sub(32 + (files / 4).min(2 * MAX_HANDSHAKES as u64)).max(files / 4) / roles as u64;
     if max < cluster.tuning.connections {
-        info!(max, "the limit of open files (ulimit -Hn) allows fewer clients than `connections`");
+        info!(max, "lowered the `connections` setting to fit the limit on open files (ulimit -Hn)");
         cluster.tuning.connections = max;
     }
 }
@@ -156,7 +164,11 @@ pub(crate) async fn listen(
             Ok(caller) => caller,
             Err(error) => {
                 if let Some(total) = failed.record(start.elapsed()) {
-                    warn!(%error, total, "cannot accept a connection; is the limit of open files (ulimit -n) too low?");
+                    warn!(
+                        %error, total,
+                        hint = "check the limit on open files (ulimit -n)",
+                        "cannot accept a connection"
+                    );
                 }
                 sleep(ACCEPT_BACKOFF).await;
                 continue;
