@@ -108,7 +108,7 @@ pub(crate) async fn open(
         beside.registry,
     )
     .await;
-    let server = server.with_context(|| format!("cannot listen for etcd's clients at {all}"))?;
+    let server = server.with_context(|| format!("cannot listen for etcd clients on {all}"))?;
     Ok(Box::new(Embedded(server)))
 }
 

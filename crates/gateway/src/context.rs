@@ -226,7 +226,7 @@ impl CallContext {
         if status.code() == Code::Unavailable
             && let Some(why) = self.client.firm_refusal()
         {
-            return Status::unavailable(format!("{}; its gateway says: {why}", status.message()));
+            return Status::unavailable(format!("{} (reason given by the gateway: {why})", status.message()));
         }
         status
     }

@@ -16,7 +16,8 @@ use crate::error::EtcdError;
 
 /// The value of an enum field. The generated getters would take an unknown number for the default.
 pub(crate) fn parse_enum<E: TryFrom<i32>>(field: &str, number: i32) -> Result<E, EtcdError> {
-    E::try_from(number).map_err(|_| EtcdError::invalid(&format!("{number} is no known value of `{field}`")))
+    E::try_from(number)
+        .map_err(|_| EtcdError::invalid(&format!("{number} is not a valid value for `{field}`")))
 }
 
 /// A revision in etcd's numbering, where an empty store is at 1.

@@ -79,7 +79,8 @@ impl CallContext {
             Some(other) if queue.is_ticket(key, &before) && !queue.is_ticket(key, &after) => {
                 self.client.granted(other).await?.ok_or_else(EtcdError::no_lease)?;
                 Err(EtcdError::Other(Status::failed_precondition(
-                    "election: the leader's key can't move to another lease: name the lease that Campaign returned",
+                    "election: the leader key can't be moved to another lease: use the lease that \
+                     Campaign returned",
                 )))
             }
             Some(_) | None => Ok(after.lease),

@@ -76,8 +76,8 @@ pub(crate) struct TooLarge;
 impl fmt::Display for TooLarge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "`synod admin limit --value-bytes` raises the limit up to 4 MiB, and so does --max-request-bytes on all \
-             members with etcd's flags",
+            "to raise the limit (up to 4 MiB), run `synod admin limit --value-bytes`, or in etcd mode set \
+             --max-request-bytes on all members",
         )
     }
 }
@@ -108,7 +108,7 @@ impl EtcdError {
     /// mistaken for an outage.
     #[track_caller]
     pub(crate) fn internal(what: &'static str) -> EtcdError {
-        tracing::error!("a bug, please report it: {what} ({})", Location::caller());
+        tracing::error!("internal error; please report this bug: {what} ({})", Location::caller());
         EtcdError::Internal(what)
     }
 
@@ -194,11 +194,12 @@ impl From<EtcdError> for Status {
             EtcdError::BadToken => denial(Code::Unauthenticated, "invalid auth token"),
             EtcdError::ForeignCertificate => denial(
                 Code::PermissionDenied,
-                "permission denied: the certificate is neither this cluster's client.pem nor that of one of its users; \
-                 `synod admin certificates --user` makes one",
+                "permission denied: the client certificate is neither this cluster's client.pem nor a \
+                 user's certificate (create one with `synod admin certificates --user`)",
             ),
             EtcdError::Internal(what) => Status::internal(format!(
-                "a bug in the gateway, which has logged it: {what}; a write may have taken effect"
+                "internal error in the gateway: {what}. If this request was a write, it may have taken \
+                 effect"
             )),
             EtcdError::Other(status) => status,
         }

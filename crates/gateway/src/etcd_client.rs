@@ -66,7 +66,7 @@ impl EtcdClient {
     /// As [`EtcdClient::connect`], and if the credentials can't be read or are refused.
     pub async fn connect_with(endpoint: &str, options: &ConnectOptions) -> Result<EtcdClient> {
         let mut channels = Vec::new();
-        let mut first = Err(anyhow::anyhow!("no endpoint of etcd was named"));
+        let mut first = Err(anyhow::anyhow!("no etcd endpoint was given"));
         for address in endpoint.split(',').map(str::trim).filter(|address| !address.is_empty()) {
             // Every endpoint gets a channel, for failover. A lazy channel connects at its first
             // use. Until one endpoint has accepted a connection, also try to connect right away.
@@ -145,7 +145,7 @@ impl EtcdClient {
     {
         let (mut grpc, request) = self.prepare(requests).await?;
         let responses = grpc.streaming(request, PathAndQuery::from_static(path), ProstCodec::default()).await;
-        Ok(responses.context("etcd refuses")?.into_inner())
+        Ok(responses.context("the request to etcd failed")?.into_inner())
     }
 
     /// Sends one request to the gRPC method at `path`, and returns its response.
@@ -160,7 +160,7 @@ impl EtcdClient {
         let (mut grpc, request) = self.prepare(message).await?;
         let path = PathAndQuery::from_static(path);
         let response = grpc.unary(request, path, ProstCodec::default()).await;
-        Ok(response.context("etcd refuses")?.into_inner())
+        Ok(response.context("the request to etcd failed")?.into_inner())
     }
 
     /// Like [`EtcdClient::unary`], but fails over while endpoints are down, and tries each endpoint
@@ -196,7 +196,7 @@ impl EtcdClient {
             .is_none_or(|header| *self.cluster_id.get_or_init(|| header.cluster_id) == header.cluster_id);
         ensure!(
             is_same || self.channels.len() == 1,
-            "another cluster answers at one of etcd's endpoints; nothing of it was copied"
+            "another cluster answers at one of the etcd endpoints; none of its data was copied"
         );
         Ok(())
     }
@@ -232,7 +232,10 @@ impl EtcdClient {
     /// If etcd rejects the request, or is unreachable.
     pub async fn watch(&self, create: WatchCreateRequest) -> Result<WatchStream> {
         let (sender, mut receiver) = mpsc::channel(1);
-        sender.send(RequestUnion::CreateRequest(create)).await.context("nobody hears")?;
+        sender
+            .send(RequestUnion::CreateRequest(create))
+            .await
+            .context("can't send the watch request to etcd")?;
         let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
         let requests = requests.map(|request| WatchRequest { request_union: Some(request) });
         Ok(WatchStream {
@@ -252,7 +255,7 @@ impl WatchStream {
         let Ok(Some(response)) = response else { return Ok(None) };
         if response.canceled {
             let code = if response.compact_revision > 0 { Code::OutOfRange } else { Code::Aborted };
-            bail!(Status::new(code, format!("etcd has ended the watch. {}", response.cancel_reason)));
+            bail!(Status::new(code, format!("etcd canceled the watch. {}", response.cancel_reason)));
         }
         Ok(Some(response))
     }

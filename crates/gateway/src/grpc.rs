@@ -101,7 +101,7 @@ impl RequestReader {
                 self.limiter.take_turn(frame.len()).await;
                 self.decode(frame).await.inspect(|message: &Q| note_keys(&self.request, message))
             }
-            _ => Err(Status::internal("this call takes exactly one message")),
+            _ => Err(Status::internal("this method takes exactly one request message")),
         }
     }
 
@@ -218,7 +218,7 @@ impl RequestReader {
             match self.request.body_mut().frame().await {
                 Some(frame) => self.buffer_data(&frame?.into_data().unwrap_or_default()).await?,
                 None if self.bytes.is_empty() => return Ok(None),
-                None => return Err(Status::internal("the request ends within a message")),
+                None => return Err(Status::internal("the request ended in the middle of a message")),
             }
         }
     }
@@ -246,8 +246,11 @@ pub(crate) fn encode_frame(message: &impl Message, trailing_bytes: usize) -> Res
 
 fn append_frame(message: &impl Message, trailing_bytes: usize, bytes: &mut Vec<u8>) -> Result<(), Status> {
     let own_bytes = message.encoded_len();
-    let too_long =
-        |_| Status::resource_exhausted("gRPC carries 4 GiB in a message: use limit, or RangeStream");
+    let too_long = |_| {
+        Status::resource_exhausted(
+            "the response exceeds gRPC's message limit of 4 GiB: set a limit, or use RangeStream",
+        )
+    };
     let length = u32::try_from(own_bytes + trailing_bytes).map_err(too_long)?;
     bytes.reserve(PREFIX_BYTES + own_bytes);
     bytes.put_u8(0);

@@ -117,27 +117,31 @@ impl Import {
         let lack = match client.administer(&AdminCommand::Prolong(Vec::new())).await {
             Ok(()) | Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => None,
             Err(CallError::Failed(Failure::Refused(Refusal::Unsound))) => {
-                Some("the cluster version is below 4, which `synod admin upgrade` changes")
+                Some("the cluster version is below 4 (`synod admin upgrade` raises it)")
             }
             Err(CallError::Failed(Failure::Refused(_))) => {
-                Some("this certificate isn't the cluster's client.pem, nor root's")
+                Some("the client certificate is neither the cluster's client.pem nor the root user's")
             }
-            Err(error) => return Err(error).context("Synod doesn't answer"),
+            Err(error) => return Err(error).context("the request to Synod failed"),
         };
-        let obstacle = lack.or((!is_whole).then_some("only a prefix is copied"));
+        let obstacle = lack.or((!is_whole).then_some("only a prefix is being copied"));
 
         let existing = match client.list(keys.clone()).count().await {
             Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => match obstacle {
                 Some(obstacle) => bail!(
-                    "Synod is loading, and {obstacle}: nothing was copied; `synod status` says what finishes that"
+                    "nothing was copied: the Synod cluster has an unfinished restore or import, which \
+                     this import can't continue because {obstacle}\nhint: run `synod status` to see how \
+                     to finish it"
                 ),
                 None => 0,
             },
-            counted => counted.context("Synod doesn't answer")?,
+            counted => counted.context("the request to Synod failed")?,
         };
         if existing > 0 && !resumes {
             bail!(
-                "Synod has {existing} such keys already: nothing was copied. If clients have moved, there is nothing left to do. Otherwise --resume continues an earlier import, unless that would undo a client's write; or import into a new cluster"
+                "nothing was copied: Synod already has {existing} keys in the range to import\nhint: if \
+                 clients have already moved to Synod, there is nothing left to do. Otherwise, continue an \
+                 earlier import with --resume, or import into a new cluster"
             );
         }
 
@@ -215,7 +219,7 @@ impl Import {
         let counted = source.range(keys, RangeRequest { count_only: true, ..Default::default() }).await;
         counted
             .map(drop)
-            .context("cannot read these keys from etcd; does it ask for --cacert, --cert or --user?")
+            .context("cannot read the keys from etcd (it may require --cacert, --cert or --user)")
     }
 
     /// Copies the keys, then follows their changes, also across outages of either cluster. It
@@ -266,10 +270,13 @@ impl Import {
             }
             // The command that ends the copy may be under way.
             Phase::Load => println!(
-                "stopped before all keys were copied for certain; move no client until this has run again with --resume"
+                "stopped before all keys were copied for certain; run the import again with --resume \
+                 before you move any client"
             ),
             Phase::Resume | Phase::Overwrite(_) => {
-                println!("stopped before all keys were copied; --resume goes on")
+                println!(
+                    "stopped before all keys were copied; run the import again with --resume to continue"
+                )
             }
         }
         Ok(())
@@ -321,8 +328,9 @@ impl Import {
         self.check_identity().await?;
         ensure!(
             !self.has_other_source,
-            "Synod is the copy of another etcd than this one, or of a later state; nothing was changed: check the address. To give up all \
-             of Synod's keys for this etcd's, add --discard-synod-writes"
+            "Synod holds a copy of another etcd cluster, or of a later state of this one; nothing was \
+             changed\nhint: check the etcd endpoint. To replace all of Synod's keys with this etcd's, add \
+             --discard-synod-writes"
         );
 
         if self.has_unknown_leases {
@@ -387,11 +395,13 @@ impl Import {
 
         ensure!(
             !is_own,
-            "a gateway of this very cluster answers at etcd's address; the import has stopped, and Synod stays as it is"
+            "the import has stopped, because the etcd endpoint is a gateway of the destination cluster \
+             itself"
         );
         ensure!(
             id == self.source_id,
-            "another cluster answers at etcd's address; the import has stopped, and Synod stays as it is"
+            "the import has stopped, because another cluster answers at the etcd endpoint; none of its \
+             data was copied"
         );
         Ok(())
     }
@@ -431,20 +441,21 @@ impl Import {
 
         let own = current().await?;
         let watches = if own.0 >= theirs + REVISION_MARGIN / 2 {
-            let others = if own > before { ", as do the watches that run at Synod now" } else { "" };
+            let others = if own > before { ". So do the watches that are already open at Synod" } else { "" };
             format!(
-                "Synod goes on from revision {}, far above etcd's, so fencing tokens rise. A watch that moves gets \"compacted\" and has \
-                 to list again{others}",
+                "Synod continues from revision {}, far above etcd's, so fencing tokens keep increasing. A \
+                 watch that moves to Synod fails with \"compacted\" and must list its keys again{others}",
                 etcd_revision(own)
             )
         } else {
-            "Synod's revision can't be raised above etcd's, so FENCING TOKENS MAY FALL, and A WATCH THAT MOVES MAY STAY SILENT: restart \
-             each client when it moves"
+            "Synod's revision can't be raised above etcd's, so FENCING TOKENS MAY DECREASE, and A WATCH \
+             THAT MOVES TO SYNOD MAY MISS EVENTS. Restart each client when you move it"
                 .into()
         };
         println!(
-            "WARNING: revisions can't be kept, because {reason}. {watches}. A guarded update fails until its key is read again. A lock's \
-             queue may change its order, so its holder and waiters must release it before they move"
+            "WARNING: revisions can't be kept, because {reason}. {watches}. A transaction that compares a \
+             revision fails until the client reads the key again. The order of a lock's waiters may \
+             change, so its holder and waiters must release it before they move"
         );
         Ok(())
     }
@@ -457,11 +468,11 @@ impl Import {
             if text.contains("permission denied") || text.contains("authentication failed") {
                 return Err(error);
             }
-            println!("the connection to etcd is lost; trying again ({text})");
+            println!("lost the connection to etcd; trying again ({text})");
         } else if let Some(RestoreError::Refused(Refusal::NotEmpty { .. })) = error.downcast_ref() {
             self.phase = Phase::Resume;
         } else if matches!(error.downcast_ref(), Some(RestoreError::NoAnswer(_))) {
-            println!("Synod doesn't answer; trying again");
+            println!("Synod isn't responding; trying again");
         } else if error.downcast_ref().is_some_and(|it: &CallError| it.is_unknown() || it.is_retryable()) {
             wait_for_synod(&self.client).await;
         } else {
@@ -475,16 +486,16 @@ impl Import {
     /// etcd has compacted a revision that is needed.
     fn start_over(&mut self) {
         let Phase::Follow(follower) = &mut self.phase else {
-            println!("etcd has forgotten the revision that was being copied: starting over");
+            println!("etcd has compacted the revision that was being copied; starting over");
             return;
         };
-        let forgotten = format!("etcd has forgotten revision {}", follower.revision());
+        let forgotten = format!("etcd has compacted revision {}", follower.revision());
         self.baseline = follower.take_baseline();
         if self.was_exact {
             self.baseline.set_start(Start::Exact(follower.exact_revision()));
             self.phase = Phase::Overwrite(Some(forgotten));
         } else {
-            println!("{forgotten}: making all keys equal to etcd's again");
+            println!("{forgotten}: copying all keys from etcd again");
             self.baseline.set_start(Start::Unknown);
             self.phase = Phase::Overwrite(None);
         }

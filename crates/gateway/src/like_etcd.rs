@@ -79,10 +79,10 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
     }
     if has("help") || has("h") {
         println!(
-            "Starts Synod in etcd's place, with etcd's flags, ETCD_ variables or file.\n\n  --check-config\n      \
-             Validates flags, files and certificates, and exits. It opens no port and writes nothing.\n  \
-             --heal-after DURATION\n      \
-             Lets the member replace its own disk: a corrupt one at once, an empty one after this time.\n{}",
+            "Runs Synod as a drop-in replacement for etcd, with etcd's flags, ETCD_ variables or config \
+             file.\n\n  --check-config\n      Validates flags, files and certificates, and exits. It \
+             opens no port and writes nothing.\n  --heal-after DURATION\n      Lets the member replace \
+             its own disk: a corrupt one at once, an empty one after this time.\n{}",
             flag_table::as_help()
         );
         return ExitCode::SUCCESS;
@@ -91,7 +91,7 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
     run_program(name, async {
         let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();
         let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
-        let mut config = MemberConfig::read(arguments, &variables).context("nothing was started")?;
+        let mut config = MemberConfig::read(arguments, &variables).context("can't start")?;
         config.member.begin_logging(&variables)?;
         if config.member.flags.check_config.is_on() {
             config.check().context("the configuration is not valid")?;
@@ -139,11 +139,11 @@ impl ClientPorts for FlagPorts {
             if let Some(port) = ports.iter().find(|port| port.config.cluster.gateway_tls.is_some()) {
                 certificates::install_for_clients(&self.flags, keys)?;
                 check_gateway_credentials(&port.config.cluster)
-                    .context("the certificates for clients can't be used")?;
+                    .context("can't use the certificates for client connections")?;
             }
             probes.close().await;
             for port in ports.into_iter().filter(|port| port.config.only_health) {
-                let context = format!("cannot listen for probes at {}", port.config.address);
+                let context = format!("cannot listen for health checks on {}", port.config.address);
                 probes.listen(port, why).await.context(context)?;
             }
             Ok(())

@@ -20,7 +20,7 @@ use synod_protocol::{Cluster, ClusterVersion};
 /// Where clients connect if the cluster file names no gateway.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:2379";
 
-/// Let etcd's clients use a Synod cluster: `etcdctl`, client libraries, and systems built on them
+/// Serve the etcd API for a Synod cluster, so that `etcdctl` and other etcd clients can use it
 #[derive(Debug, Parser)]
 #[command(name = "synod-gateway", version, after_help = AFTER_HELP)]
 struct Flags {
@@ -42,18 +42,19 @@ struct Flags {
     command: Option<Command>,
 }
 
-const AFTER_HELP: &str = "synod-gateway --like-etcd FLAGS takes etcd's own flags (--name, --data-dir, --listen-client-urls, ...) and runs a whole \
-                     member in etcd's place, as synod-server --like-etcd does.\n\n\
-                     Exit codes: 0 stopped as asked, 1 failed, 2 started wrongly; after 2, starting it again won't help.";
+const AFTER_HELP: &str = "synod-gateway --like-etcd FLAGS runs a complete member as a drop-in replacement for etcd, like \
+     synod-server --like-etcd. It takes etcd's own flags (--name, --data-dir, --listen-client-urls, \
+     ...).\n\nExit codes: 0 stopped as asked, 1 failed, 2 invalid flags or configuration (restarting \
+     won't help).";
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Copy keys and leases from a running etcd, and follow its changes until Ctrl-C, so that
-    /// clients can move without a restart. A whole store keeps its revisions in a new cluster. It
-    /// exits with 0 only if the copy is complete
+    /// clients can move without a restart. Revisions are preserved if all keys are imported into a
+    /// new cluster. Exits with code 0 only if the copy is complete
     Import {
-        /// Where that etcd listens, such as 10.0.0.7:2379 or https://10.0.0.7:2379; several of its
-        /// members with commas between them
+        /// The etcd endpoint, such as 10.0.0.7:2379 or https://10.0.0.7:2379, or a comma-separated
+        /// list of endpoints
         endpoint: String,
         /// Copy only the keys with this prefix
         #[arg(default_value = "")]
@@ -64,15 +65,16 @@ enum Command {
         /// It stops if that might undo what a client has written at Synod
         #[arg(long)]
         resume: bool,
-        /// Delete and overwrite what clients have written at Synod, or another etcd's import
+        /// Allow deleting and overwriting keys that clients wrote to Synod, or that were imported
+        /// from another etcd
         #[arg(long, requires = "resume")]
         discard_synod_writes: bool,
     },
-    /// Compare a running etcd with Synod at one revision, in keys, values, revisions and leases,
-    /// and list what differs. It changes nothing, and exits with 1 if something does
+    /// Compare the keys, values, revisions and leases of a running etcd and Synod at one revision,
+    /// and list the differences. Changes nothing. Exits with code 1 if there are differences
     Compare {
-        /// Where that etcd listens, such as 10.0.0.7:2379 or https://10.0.0.7:2379; several of its
-        /// members with commas between them
+        /// The etcd endpoint, such as 10.0.0.7:2379 or https://10.0.0.7:2379, or a comma-separated
+        /// list of endpoints
         endpoint: String,
         /// Compare only the keys with this prefix, and their leases
         #[arg(default_value = "")]
@@ -161,7 +163,7 @@ async fn run(flags: Flags) -> Result<()> {
                 import.discard_synod_writes();
             }
             import.run_until(stop.requested()).await?;
-            ensure!(import.is_complete(), "the copy isn't complete: move no client");
+            ensure!(import.is_complete(), "the import is incomplete: don't move any client to Synod yet");
             return Ok(());
         }
         Some(Command::Compare { endpoint, prefix, options, without_revisions }) => {
@@ -169,7 +171,10 @@ async fn run(flags: Flags) -> Result<()> {
                 let source = EtcdClient::connect_with(&endpoint, &options).await?;
                 compare(cluster, &source, prefix.into(), !without_revisions).await
             };
-            let is_same = stop.run_until_requested(compare).await.context("stopped before the end")??;
+            let is_same = stop
+                .run_until_requested(compare)
+                .await
+                .context("stopped before the comparison was complete")??;
             ensure!(is_same, "etcd and Synod differ");
             return Ok(());
         }
@@ -183,9 +188,12 @@ async fn run(flags: Flags) -> Result<()> {
     check_gateway_credentials(&cluster)?;
 
     let mut ports = vec![ListenConfig::new(&cluster, &listen)];
-    let mut failure = format!("cannot listen at {listen}: choose another address with --listen");
+    let mut failure = format!("cannot listen on {listen} (use --listen to choose another address)");
     if let Some(address) = flags.listen_metrics {
-        failure = format!("cannot listen at {listen} or {address}: change --listen or --listen-metrics");
+        failure = format!(
+            "cannot listen on {listen} or {address} (use --listen or --listen-metrics to choose another \
+             address)"
+        );
         let cluster = Cluster { protection: Protection::Insecure, gateway_tls: None, ..cluster.clone() };
         ports.push(ListenConfig { address, cluster, only_health: true });
     }

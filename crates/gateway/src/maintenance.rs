@@ -58,7 +58,7 @@ impl CallContext {
         let wanted = parse_enum::<AlarmType>("alarm", request.alarm)?;
         if action == AlarmAction::Activate {
             return Err(EtcdError::Other(Status::unimplemented(
-                "alarms can't be raised here: they begin and end with their causes",
+                "alarms can't be activated manually: Synod raises and clears them automatically",
             )));
         }
 

@@ -60,7 +60,8 @@ impl Exporter {
         page.process(self.started.elapsed());
         synod_console::request_log::add_metrics(&mut page);
         if let Some(end) = synod_link::report_expiry(self.membership.cluster(), ClientId(0).into()) {
-            let help = "When the first certificate that it relies on ends, in seconds since 1970";
+            let help =
+                "Earliest expiry time of the certificates that this process relies on, in seconds since 1970";
             page.gauge("synod_certificate_end_seconds", help).value(end as f64);
         }
         page.merge(self.page().await, None);
@@ -84,22 +85,31 @@ impl Exporter {
     fn render_own(&self, page: &mut MetricsPage) {
         let poller = self.membership.poller();
         let id = self.membership.member_id();
-        page.gauge("synod_release_info", "The release of this program, and its commit.")
+        page.gauge("synod_release_info", "Release and commit of this program, as labels.")
             .labelled([("release", synod_console::RELEASE)], 1.0);
-        page.gauge("etcd_server_has_leader", "Whether the cluster answers. 1 is yes, 0 is no.")
-            .value(poller.has_leader().into());
+        page.gauge(
+            "etcd_server_has_leader",
+            "Whether the cluster is available to this gateway. 1 is yes, 0 is no.",
+        )
+        .value(poller.has_leader().into());
         page.gauge("etcd_server_is_leader", "Whether clients see this gateway as the leader.")
             .value((poller.has_leader() && self.membership.is_leader()).into());
-        page.gauge("etcd_server_is_learner", "Whether this member waits to be promoted.")
-            .value(self.membership.is_learner().into());
-        page.counter("etcd_server_leader_changes_seen_total", "The leaders that this gateway has seen.")
-            .value(poller.leader_changes() as f64);
+        page.gauge(
+            "etcd_server_is_learner",
+            "Whether this member is a learner in etcd's sense, waiting to be promoted.",
+        )
+        .value(self.membership.is_learner().into());
+        page.counter(
+            "etcd_server_leader_changes_seen_total",
+            "Number of leader changes that this gateway has seen.",
+        )
+        .value(poller.leader_changes() as f64);
 
         page.gauge("etcd_server_id", "This gateway's id in the member list.")
             .labelled([("server_id", format!("{id:x}"))], 1.0);
-        page.gauge("etcd_server_version", "The version of etcd that is spoken here.")
+        page.gauge("etcd_server_version", "Version of the etcd API that this gateway implements.")
             .labelled([("server_version", VERSION)], 1.0);
-        page.gauge("etcd_cluster_version", "The cluster version of etcd that is spoken here.").labelled(
+        page.gauge("etcd_cluster_version", "etcd cluster version that this gateway reports.").labelled(
             [("cluster_version", CLUSTER_VERSION.strip_suffix(".0").unwrap_or(CLUSTER_VERSION))],
             1.0,
         );
@@ -109,7 +119,7 @@ impl Exporter {
             "etcd_mvcc_db_total_size_in_use_in_bytes",
             "etcd_debugging_mvcc_db_total_size_in_bytes",
         ] {
-            page.gauge(name, "Bytes of keys and values.").value(poller.bytes() as f64);
+            page.gauge(name, "Total size of the keys and values, in bytes.").value(poller.bytes() as f64);
         }
         page.gauge(
             "etcd_debugging_mvcc_current_revision",
@@ -117,7 +127,7 @@ impl Exporter {
         )
         .value(etcd_revision(poller.high_water().get()) as f64);
 
-        page.gauge("etcd_network_active_peers", "Whether another member serves.");
+        page.gauge("etcd_network_active_peers", "Whether this other member is active.");
         let serving = self.membership.serving();
         for peer in self.membership.all().iter().filter(|peer| peer.id != id && !peer.is_learner) {
             let labels = [("Local", format!("{id:x}")), ("Remote", format!("{:x}", peer.id))];
@@ -125,10 +135,18 @@ impl Exporter {
         }
 
         for (name, help, bytes) in [
-            ("client_grpc_received", "Bytes of clients' requests.", grpc::RECEIVED_BYTES.load(Relaxed)),
-            ("client_grpc_sent", "Bytes of responses to clients.", grpc::SENT_BYTES.load(Relaxed)),
-            ("peer_received", "Bytes from Synod's processes to this gateway.", synod_link::received_bytes()),
-            ("peer_sent", "Bytes from this gateway to Synod's processes.", synod_link::sent_bytes()),
+            ("client_grpc_received", "Bytes received from gRPC clients.", grpc::RECEIVED_BYTES.load(Relaxed)),
+            ("client_grpc_sent", "Bytes sent to gRPC clients.", grpc::SENT_BYTES.load(Relaxed)),
+            (
+                "peer_received",
+                "Bytes that this gateway has received from other Synod processes.",
+                synod_link::received_bytes(),
+            ),
+            (
+                "peer_sent",
+                "Bytes that this gateway has sent to other Synod processes.",
+                synod_link::sent_bytes(),
+            ),
         ] {
             page.counter(&format!("etcd_network_{name}_bytes_total"), help).value(bytes as f64);
         }

@@ -98,13 +98,13 @@ impl Origin {
 
         let who = if user.is_empty() { "no user".into() } else { format!("user {user:?}") };
         let others =
-            if unlogged > 0 { format!("; {unlogged} earlier denials got no line") } else { String::new() };
+            if unlogged > 0 { format!("; {unlogged} earlier denials weren't logged") } else { String::new() };
         warn!("denied {method} for {who} from {address}: {}{others}", status.message());
     }
 
     /// Closes the connection of a client that has stopped reading.
     pub(crate) fn evict(&self, why: &str) {
-        warn!("closes a connection from {}: {why}", self.peer.address);
+        warn!(address = %self.peer.address, %why, "closing a client connection");
         self.peer.eviction.notify_one();
     }
 }

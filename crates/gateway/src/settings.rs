@@ -28,7 +28,7 @@ pub struct Settings {
     /// The peer URLs in the member list. Nobody connects to them.
     #[arg(skip)]
     pub peer_urls: Vec<String>,
-    /// More host names under which programs on this host may call the JSON API; * for all
+    /// Additional host names that local requests to the JSON API may use; * allows all
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub host_whitelist: Vec<String>,
     /// Maximum number of conditions, or operations, in one list of a transaction

@@ -355,7 +355,7 @@ impl WatchSession {
             () if create.start_revision < 0 => EtcdError::Compacted.message(),
             () if keys.is_empty() => "mvcc: watcher range is empty".into(),
             () if !create.filters.iter().all(|filter| FilterType::is_valid(*filter)) => {
-                "a watch's filters are NOPUT and NODELETE".into()
+                "invalid watch filter: the valid filters are NOPUT and NODELETE".into()
             }
             () if self.watchers.contains_key(&id) => {
                 "mvcc: duplicate watch ID provided on the WatchStream".into()

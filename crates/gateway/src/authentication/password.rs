@@ -92,5 +92,5 @@ pub(super) async fn run_blocking<T: Send + 'static>(
         let _permit = permit;
         work()
     });
-    task.await.map_err(|_| EtcdError::internal("hashing a password has panicked"))
+    task.await.map_err(|_| EtcdError::internal("the task that hashes passwords panicked"))
 }

@@ -71,7 +71,7 @@ async fn answer(request: Box<Request<Body>>) -> Response<Body> {
             Some(Ok(request)) if request.range_end.is_empty() => ONE_KEY.clone(),
             _ => PAGE.clone(),
         },
-        _ => return Status::unimplemented("the floor has no answer to this").into_http(),
+        _ => return Status::unimplemented("synod-floor doesn't implement this method").into_http(),
     };
     respond(stream::iter([message]))
 }

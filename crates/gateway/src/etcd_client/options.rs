@@ -29,13 +29,13 @@ pub struct ConnectOptions {
     /// Present this client certificate to etcd
     #[arg(long, value_name = "FILE", requires = "cacert")]
     pub cert: Option<PathBuf>,
-    /// The key of that certificate [default: in its file]
+    /// Private key for --cert [default: read from the certificate file]
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
     /// Log in as this user
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     pub user: Option<String>,
-    /// That user's password. Others on this host can see a flag, but not the variable
+    /// Password for --user. Prefer the variable, because other users of this host can see flags
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
 }
@@ -45,7 +45,7 @@ impl ConnectOptions {
     pub(super) fn login(&self) -> Result<Option<(String, Secret)>> {
         let Some(user) = &self.user else { return Ok(None) };
         let login = self.password.as_deref().map(|password| (&user[..], password)).or(user.split_once(':'));
-        let (name, password) = login.context("--user needs a password: put it into ETCDCTL_PASSWORD")?;
+        let (name, password) = login.context("--user needs a password\nhint: set ETCDCTL_PASSWORD")?;
         Ok(Some((name.into(), Secret(password.into()))))
     }
 
@@ -56,11 +56,13 @@ impl ConnectOptions {
         let url = format!("{}://{authority}", if self.cacert.is_some() { "https" } else { "http" });
         ensure!(
             !endpoint.contains("://") || endpoint.starts_with(&url),
-            "{endpoint}: use https:// with --cacert, and http:// without"
+            "the scheme of {endpoint} doesn't match the TLS flags: use https:// with --cacert, and \
+             http:// without it"
         );
 
-        let target = Endpoint::from_shared(url.clone())
-            .with_context(|| format!("{endpoint:?} is no address like 10.0.0.7:2379"))?;
+        let target = Endpoint::from_shared(url.clone()).with_context(|| {
+            format!("invalid endpoint {endpoint:?}: expected an address such as 10.0.0.7:2379")
+        })?;
         let target =
             target.connect_timeout(TIMEOUT).http2_keep_alive_interval(TIMEOUT).executor(HostExecutor);
         let connect = |authority: String| async move { Socket::connect(&authority).await?.into_stream() };
@@ -96,7 +98,7 @@ impl ConnectOptions {
             }
         };
 
-        channel.with_context(|| format!("no etcd answers at {url}"))
+        channel.with_context(|| format!("can't connect to etcd at {url}"))
     }
 
     fn tls(&self, ca_file: &Path) -> Result<TlsConnector> {
@@ -104,7 +106,7 @@ impl ConnectOptions {
             self.cert.as_ref().map(|file| [file, self.key.as_ref().unwrap_or(file)].map(PathBuf::clone));
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         let mut config = synod_link::etcd_client_config(ca_file, own, provider.into())
-            .context("--cacert, --cert or --key can't be used")?;
+            .context("can't use the files given with --cacert, --cert or --key")?;
         config.alpn_protocols = vec![b"h2".into()];
         Ok(Arc::new(config).into())
     }

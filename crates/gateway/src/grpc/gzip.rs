@@ -32,7 +32,7 @@ pub(crate) async fn decompress(
     mut authorizer: Option<&CallContext>,
 ) -> Result<(Vec<u8>, Reservation), Status> {
     let invalid_gzip =
-        |error: io::Error| Status::invalid_argument(format!("the request is no gzip: {error}"));
+        |error: io::Error| Status::invalid_argument(format!("the request is not valid gzip data: {error}"));
 
     let mut decoder = MultiGzDecoder::new(Vec::new());
     let mut reservation = limiter.empty_reservation();

@@ -16,7 +16,8 @@ use synod_client::{Client, Consistency, KeyRange, KeyValue, LeaseId, Revision};
 use synod_operator::text::{escape, excerpt};
 use synod_protocol::wire;
 
-pub(super) const ADVICE: &str = "If no client has moved yet, or their writes don't count, run this again with --resume --discard-synod-writes";
+pub(super) const ADVICE: &str = "hint: if no client has moved to Synod yet, or their writes can be discarded, run the import again \
+     with --resume --discard-synod-writes";
 const STOPPED: &str = "Synod has changes of its own, which the copy would undo, so the import has stopped";
 
 /// The state in which Synod is expected to be when the import starts to overwrite its keys.
@@ -190,7 +191,7 @@ impl Baseline {
         };
         ensure!(
             is_as_expected || self.is_waived,
-            "the keys have to be copied anew, because {reason}. {STOPPED}. {ADVICE}"
+            "all keys must be copied again, because {reason}. {STOPPED}\n{ADVICE}"
         );
         Ok(())
     }
@@ -210,7 +211,7 @@ impl Baseline {
     pub(super) fn check_record(&self, found: &KeyValue) -> Result<()> {
         ensure!(
             self.is_own(found),
-            "a client has written {} at Synod. {STOPPED}. {ADVICE}",
+            "a client has written {} at Synod. {STOPPED}\n{ADVICE}",
             excerpt(&escape(&found.key))
         );
         Ok(())

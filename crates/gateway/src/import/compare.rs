@@ -48,11 +48,11 @@ pub async fn compare(
         let header = source::header(source, &keys, 0).await;
         header
             .map(|header| header.revision)
-            .context("cannot read these keys from etcd; does it ask for --cacert, --cert or --user?")
+            .context("cannot read the keys from etcd (it may require --cacert, --cert or --user)")
     };
     let at_synod = async || {
         let read = client.record("", Consistency::Linearizable).await;
-        read.map(|read| read.value.revision).context("Synod doesn't answer")
+        read.map(|read| read.value.revision).context("the request to Synod failed")
     };
 
     // Give a running import time to reach etcd's current revision. Keep waiting for as long as
@@ -76,7 +76,7 @@ pub async fn compare(
     let Compared { mut differences, attachments } =
         compare_keys(source, Pages::new(&keys, revision), list, with_revisions, |line| println!("{line}"))
             .await
-            .with_context(|| format!("the keys at revision {revision} can't be read to their end"))?;
+            .with_context(|| format!("can't read all keys at revision {revision}"))?;
     let count = attachments.key_count();
     if with_revisions && !is_common {
         differences += 1;

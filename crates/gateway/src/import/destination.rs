@@ -38,7 +38,7 @@ pub(super) async fn imported(client: &Client) -> Option<Lineage> {
 /// This also fences the client's earlier writes whose outcome is unknown. The transaction tells the
 /// cluster that the client has given up on those writes, so they can't take effect later.
 pub(super) async fn wait_for_synod(client: &Client) {
-    println!("Synod doesn't answer; trying again");
+    println!("Synod isn't responding; trying again");
     while client.txn(Txn::new()).await.is_err_and(|error| error.is_unknown() || error.is_retryable()) {
         sleep(PAUSE).await;
     }

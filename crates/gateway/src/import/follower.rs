@@ -279,13 +279,14 @@ impl Follower {
                 let current = source.range(&KeyRange::one(key.clone()), RangeRequest::default()).await?;
                 ensure!(
                     current.kvs.iter().all(|kv| check_lengths(&limits, &kv.key, &kv.value).is_ok()),
-                    "Synod can't take {}: {refusal}. With a raised limit, --resume goes on. Otherwise import into a new \
-                     cluster with higher [limits]; or change or delete that key in \
-                     etcd, and run this again with --resume, which can't keep the later revisions",
+                    "can't import {}: {refusal}\nhint: raise the limit and run the import again with \
+                     --resume, or import into a new cluster with higher [limits]. You can also change or \
+                     delete the key in etcd and use --resume, but then later revisions aren't preserved",
                     name()
                 );
                 reason = Some(format!(
-                    "revision {revision} puts more into {} than Synod takes, which is left out",
+                    "revision {revision} writes more to {} than Synod's limits allow, so that write was \
+                     left out",
                     name()
                 ));
             } else {
@@ -374,7 +375,7 @@ impl Follower {
             self.pending.push_back(PlannedStep::change(actions));
         } else {
             self.diverge(&format!(
-                "revision {revision} is larger than a transaction here may be, and is copied in parts"
+                "revision {revision} exceeds Synod's limits for one transaction, so it is copied in parts"
             ));
             self.pending.extend(self.split_into_steps(actions));
         }
@@ -525,8 +526,9 @@ impl Follower {
         if let Some(key) = for_each(Vec::from_iter(keys), check).await?.iter().flatten().next() {
             self.has_diverged = true;
             println!(
-                "WARNING: a client has changed {} at Synod, or its lease has ended there. THEY ARE TWO STORES NOW: etcd's changes are still copied, and overwrite \
-                 Synod's; stop the clients of one of them",
+                "WARNING: a client has changed {} at Synod, or its lease has ended there. THEY ARE TWO \
+                 STORES NOW: etcd's changes are still copied, and overwrite Synod's. Stop the clients of \
+                 either etcd or Synod",
                 excerpt(&escape(key))
             );
         }
@@ -581,9 +583,9 @@ impl Follower {
     /// retried or skipped.
     async fn on_refused(&mut self, source: &EtcdClient, refusal: Refusal) -> Result<()> {
         match (refusal, &self.pending[0].step) {
-            (Refusal::NotEmpty { .. }, _) => {
-                self.diverge("Synod has a revision that isn't etcd's, as when clients write to both")
-            }
+            (Refusal::NotEmpty { .. }, _) => self.diverge(
+                "Synod has a revision that didn't come from etcd, as happens when clients write to both",
+            ),
             (Refusal::NoSession | Refusal::OutsideWindow, _) => {}
             (Refusal::NoLease, FollowStep::Change(actions)) => {
                 let leases = leases_of(actions);
@@ -604,7 +606,8 @@ impl Follower {
             _ => {
                 let key = excerpt(&escape(&self.pending[0].witness.0));
                 return Err(anyhow!(
-                    "Synod refuses a change of {key}: {refusal}; mend that, and run this again with --resume"
+                    "Synod refused a change to {key}: {refusal}\nhint: fix the cause, and run the import \
+                     again with --resume"
                 ));
             }
         }
@@ -651,9 +654,10 @@ impl Follower {
         self.baseline.claim_until(last);
         self.has_diverged = true;
         println!(
-            "WARNING: {reason}. THEY ARE TWO STORES NOW: their revisions are the same only up to {}. etcd's changes are still copied, \
-             and overwrite Synod's. A client that moves from now on may miss changes or see them twice, and a lock can have a holder \
-             in each store: stop the clients of one of them",
+            "WARNING: {reason}. THEY ARE TWO STORES NOW: etcd and Synod have the same revisions only up \
+             to {}. etcd's changes are still copied, and overwrite Synod's. A client that moves from now \
+             on may miss changes or see them twice, and a lock can have a holder in each store. Stop the \
+             clients of either etcd or Synod",
             etcd_revision(last)
         );
     }

@@ -103,7 +103,9 @@ impl Following<'_> {
                         }
                         target = None;
                         println!(
-                            "level: everything up to revision {} is here, and changes follow; cut the clients off from etcd, press Ctrl-C, then move them",
+                            "level: everything up to revision {} is copied, and new changes are being \
+                             followed. To switch over, disconnect the clients from etcd, press Ctrl-C, \
+                             then point them at Synod",
                             self.follower.revision()
                         );
                     }
@@ -114,7 +116,7 @@ impl Following<'_> {
                     let mut response = Some(response);
                     while let Some(arrived) = response {
                         let WatchResponse { events: more, fragment, .. } =
-                            arrived?.ok_or_else(|| Status::unavailable("the watch has broken"))?;
+                            arrived?.ok_or_else(|| Status::unavailable("the watch stream was closed"))?;
                         events.extend(more);
                         // The source may be a Synod gateway, which can split a large revision into
                         // fragments. Apply a revision only when all its fragments have arrived.
@@ -140,8 +142,8 @@ impl Following<'_> {
         let own = self.follower.revision();
         ensure!(
             revision >= own,
-            "etcd is at revision {revision}, and was at {own}: it was restored or replaced. Synod stays as it is; to copy that \
-             state, import into a new cluster"
+            "etcd went back to revision {revision} from {own}, so it was restored or replaced. The import \
+             has stopped\nhint: to copy etcd's current state, import into a new cluster"
         );
 
         // A watch on the whole store receives every revision, so give it time to reach the target.

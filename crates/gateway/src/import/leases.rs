@@ -270,8 +270,9 @@ impl LeaseCopies {
             let found = self.client.granted(lease).await?;
             ensure!(
                 found.map_or(0, |info| info.keys) >= key_count(lease) as u64,
-                "lease {lease} has expired at Synod while the import was held up, and its keys are missing there: DON'T MOVE THE \
-                 CLIENTS. Import into a new cluster; or run this again with --resume, which copies the keys but gives up the revisions"
+                "lease {lease} expired at Synod while the import was delayed, so its keys are missing \
+                 there. DON'T MOVE THE CLIENTS\nhint: import into a new cluster, or run the import again \
+                 with --resume, which copies the keys but doesn't preserve their revisions"
             );
             if found.is_some() {
                 self.update(lease, |copy| copy.may_have_lapsed = false).await
@@ -311,7 +312,8 @@ impl LeaseCopies {
 
         if !self.is_own(lease) {
             println!(
-                "WARNING: Synod had a lease {lease} already. It gets etcd's keys too, and the import never ends it"
+                "WARNING: lease {lease} already exists at Synod. The keys of etcd's lease with that ID \
+                 are attached to it, and the import never revokes it"
             );
         }
         self.insert(lease, life).await;
@@ -534,8 +536,9 @@ impl LeaseCopies {
             Err(error) if is_denied(&error) => {
                 if !self.has_failed_to_forward.swap(true, Ordering::Relaxed) {
                     println!(
-                        "WARNING: etcd doesn't let this user renew lease {lease}, whose holder has moved: it will expire there, and \
-                         etcd's clients can then take its locks"
+                        "WARNING: etcd doesn't allow this user to renew lease {lease}, whose holder has \
+                         moved to Synod. The lease will expire at etcd, and etcd's clients can then take \
+                         its locks"
                     );
                 }
             }

@@ -38,19 +38,21 @@ pub(super) async fn warn(client: &Client, source: &EtcdClient) {
 
     let logins = match (has_logins(source).await, own.login) {
         (true, false) => {
-            "Logins are on at etcd and off at Synod, so EVERY CLIENT THAT A GATEWAY LETS IN CAN READ ALL KEYS"
+            "Authentication is enabled in etcd but disabled in Synod, so EVERY CLIENT THAT CAN CONNECT TO \
+             A GATEWAY CAN READ ALL KEYS"
         }
-        (false, true) => "Logins are off at etcd and on at Synod",
-        (true, true) => "Logins are on at both",
+        (false, true) => "Authentication is disabled in etcd but enabled in Synod",
+        (true, true) => "Authentication is enabled in both",
         (false, false) if users.is_empty() => return,
-        (false, false) => "Logins are off at both",
+        (false, false) => "Authentication is disabled in both",
     };
 
     let missing = users.iter().filter(|user| !own.users.contains_key(*user)).count();
     let missing =
         if missing > 0 { format!("; Synod lacks {missing} of etcd's users") } else { String::new() };
     println!(
-        "WARNING: users, passwords and roles are neither copied nor compared. {logins}{missing}. Set them with `synod user` and \
-         `synod role` before clients move, or move by a snapshot, which has them"
+        "WARNING: users, passwords and roles are neither copied nor compared. {logins}{missing}. Create \
+         them with `synod user` and `synod role` before clients move, or migrate with a snapshot, which \
+         includes them"
     );
 }

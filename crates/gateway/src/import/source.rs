@@ -117,10 +117,7 @@ impl Pages {
         Ok(Some(Page {
             keys: KeyRange { first: remaining.first, end: next.or(remaining.end) },
             kvs: page.kvs,
-            progress: format!(
-                "{} keys copied, as they were at revision {revision}; {all} in all",
-                self.count
-            ),
+            progress: format!("{} keys copied of {all}, as of revision {revision}", self.count),
         }))
     }
 }
@@ -153,7 +150,7 @@ pub(super) async fn renew(source: &EtcdClient, lease: LeaseId) -> Result<Option<
     let asked_at = Instant::now();
     let mut responses = source.stream("/etcdserverpb.Lease/LeaseKeepAlive", stream::iter([request])).await?;
     let response: Option<LeaseKeepAliveResponse> = responses.message().await?;
-    let ttl = seconds(response.ok_or_else(|| Status::unavailable("a renewal got no answer"))?.ttl);
+    let ttl = seconds(response.ok_or_else(|| Status::unavailable("etcd didn't answer a lease renewal"))?.ttl);
     Ok((!ttl.is_zero()).then(|| Life { ttl, until: asked_at + ttl }))
 }
 

@@ -85,8 +85,9 @@ pub(super) async fn check(
     let Some(example) = conflicts.keys().next() else {
         if let Some(example) = unproven.first() {
             println!(
-                "WARNING: the copy creates {} keys, such as {}, whose lease has ended at Synod, or of which its history says nothing. If \
-                 a client has released or deleted one there, it comes back",
+                "WARNING: the import creates {} keys, such as {}, whose lease has ended at Synod, or \
+                 which Synod's history doesn't cover. If a client has released or deleted one of them at \
+                 Synod, it will reappear",
                 unproven.len(),
                 excerpt(&escape(example))
             );
@@ -96,8 +97,9 @@ pub(super) async fn check(
 
     let deleted = conflicts.values().filter(|conflict| matches!(conflict, Conflict::Delete { .. })).count();
     bail!(
-        "the copy would delete {deleted} keys and overwrite {} that clients may have changed or deleted at Synod, such as {}; nothing was \
-         changed, and `synod-gateway compare --without-revisions` lists what differs. {ADVICE}",
+        "the import would delete {deleted} keys and overwrite {} that clients may have changed or deleted \
+         at Synod, such as {}; nothing was changed. `synod-gateway compare --without-revisions` lists the \
+         differences\n{ADVICE}",
         conflicts.len() - deleted,
         excerpt(&escape(example))
     )
@@ -118,8 +120,9 @@ pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &Ke
     let held = Vec::from_iter(for_each(ended, first_key).await?.into_iter().flatten());
     let Some(example) = held.first() else { return Ok(()) };
     bail!(
-        "the copy would delete the keys of {} leases that have ended at etcd, and that clients may hold at Synod, such as {}; nothing was \
-         changed. Once one expires at Synod, the copy loses etcd's revisions. {ADVICE}",
+        "the import would delete the keys of {} leases that have ended at etcd but that clients may still \
+         hold at Synod, such as {}; nothing was changed. Once such a lease expires at Synod, etcd's \
+         revisions can't be preserved\n{ADVICE}",
         held.len(),
         excerpt(&escape(example))
     )

@@ -49,9 +49,10 @@ pub(super) async fn warn_of(ctx: &CallContext, PutRequest { key, lease, .. }: &P
     let queue = ctx.client.wait_queue(&key[..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]);
     if queue.is_ticket(key, &before) && !queue.is_ticket(key, &after) {
         warn!(
-            "the election's key {} gets another lease, and so leaves the queue of the Election service and of Synod's client: two \
-             may lead. Let the gateway choose lease ids",
-            excerpt(&escape(key))
+            key = %excerpt(&escape(key)),
+            hint = "let the gateway choose lease IDs",
+            "a put changes the lease of an election key, which removes it from the election's queue; two \
+             candidates may lead at once"
         );
     }
 }

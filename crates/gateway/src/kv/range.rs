@@ -173,7 +173,7 @@ impl CallContext {
                 return Ok(RangeResponse { kvs, ..page });
             }
             if bytes > MAX_BYTES {
-                let text = "the answer is too large: ask for the keys outside a transaction, or for a part with limit";
+                let text = "the response is too large: read the keys outside a transaction, or set a limit";
                 return Err(EtcdError::new(Code::ResourceExhausted, text));
             }
         }

@@ -121,7 +121,7 @@ impl CallContext {
                 Err(EtcdError::Compacted) => {
                     return Err(taken_effect_error(
                         revision,
-                        "need the revision before it, which is compacted",
+                        "need the previous revision, which is compacted",
                     ));
                 }
                 outcome @ (Ok(_) | Err(EtcdError::Internal(_))) => return outcome,
@@ -169,8 +169,8 @@ fn read_bytes(steps: &[StepResult]) -> usize {
 /// `reason` completes the sentence "its results ...".
 fn taken_effect_error(revision: Revision, reason: &str) -> EtcdError {
     EtcdError::Other(Status::failed_precondition(format!(
-        "the transaction has taken effect at revision {}, but its results {reason}: don't repeat it, and read \
-         the keys outside a transaction (their previous values are at revision {})",
+        "the transaction has taken effect at revision {}, but its results {reason}. Don't retry it. Read \
+         the keys outside a transaction instead (their previous values are at revision {})",
         etcd_revision(revision),
         etcd_revision(revision) - 1
     )))

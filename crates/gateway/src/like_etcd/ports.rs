@@ -90,7 +90,7 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
         "client-crl-file",
         "client-cert-allowed-hostname",
     ]) {
-        let why = format!("--{flag} protects nothing without https:// in --listen-client-urls");
+        let why = format!("--{flag} has no effect without an https:// URL in --listen-client-urls");
         ensure!(is_encrypted, flags.cite(flag, why));
     }
     Ok(ports)
@@ -171,16 +171,21 @@ pub(super) fn tokens(flags: &Flags) -> TokenConfig {
         }
         Ok(_) if *has_public_key => {
             warn!(
-                "--auth-token: with only a public key, this member refuses all passwords. It takes the tokens of other \
-                 members, but none that another service has signed; for logins here, give it a priv-key"
+                hint = "to allow authentication at this member, add priv-key to --auth-token",
+                "--auth-token has only a public key, so this member refuses all passwords; it accepts \
+                 tokens from other members, but not tokens signed by another service"
             );
             return TokenConfig { policy: TokenPolicy::VerifyOnly, lasting_key: None };
         }
-        Ok(_) => "its priv-key is missing or empty".into(),
+        Ok(_) => "priv-key is missing or empty".into(),
         Err(why) => why,
     };
 
-    warn!("--auth-token: a restart of all members ends the tokens that this one issues, since {why}");
+    warn!(
+        %why,
+        "--auth-token has no usable private key, so this member's tokens become invalid when all members \
+         restart"
+    );
     TokenConfig { policy: TokenPolicy::Fixed, lasting_key: None }
 }
 
@@ -213,8 +218,8 @@ mod tests {
         );
         for (line, words) in [
             ("--listen-client-urls tcp://127.0.0.1:2379", "isn't like http://"),
-            ("--client-crl-file x", "protects nothing"),
-            ("--client-cert-auth", "protects nothing"),
+            ("--client-crl-file x", "has no effect without"),
+            ("--client-cert-auth", "has no effect without"),
         ] {
             assert!(of(line).unwrap_err().to_string().contains(words), "{line}");
         }

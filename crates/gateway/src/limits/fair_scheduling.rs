@@ -208,6 +208,6 @@ impl CallerLimiter {
             let _permits = [permit, shared_permit];
             work()
         });
-        job.await.map_err(|_| EtcdError::internal("a job on another thread has panicked"))
+        job.await.map_err(|_| EtcdError::internal("a job on another thread panicked"))
     }
 }

@@ -206,7 +206,8 @@ impl LoginRateLimiter {
             let count = queue.borrow().failures;
             let delay = queue.borrow().delay().as_millis();
             warn!(
-                "a login failed: wrong password for {user:?} from {address}, {count} in a row; the next try waits {delay} ms"
+                ?user, %address, failures = count, delay_ms = %delay,
+                "authentication failed because of a wrong password; delaying the next attempt"
             );
         }
         Ok(is_correct)

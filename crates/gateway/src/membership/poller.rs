@@ -766,7 +766,7 @@ impl PollHandler for Polls<'_> {
     }
 
     fn on_error(&self, node: NodeId, error: RpcError) {
-        tracing::debug!(%node, %error, "doesn't answer");
+        tracing::debug!(%node, %error, "a process didn't answer a poll");
         if lock(&self.connected).remove(&node) == Some(true) {
             self.poller.poll_requested.send_replace(());
         }

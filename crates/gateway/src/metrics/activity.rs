@@ -84,35 +84,66 @@ pub(super) fn render(page: &mut MetricsPage) {
     ] {
         // Dashboards for etcd 3.3 use the prefix `etcd_debugging_mvcc`.
         for prefix in ["etcd_mvcc", "etcd_debugging_mvcc"] {
-            page.counter(&format!("{prefix}_{name}_total"), "Such operations of this gateway's clients.")
-                .value(count as f64);
+            page.counter(
+                &format!("{prefix}_{name}_total"),
+                "Number of operations of this type that clients have sent to this gateway.",
+            )
+            .value(count as f64);
         }
     }
 
     let ranges = counters_of("KV/Range");
     for (name, help, count) in [
-        ("server_slow_read_indexes_total", "Ranges that took over 0.5 s.", ranges.slower_than(SLOW_READ_US)),
+        (
+            "server_slow_read_indexes_total",
+            "Number of range requests that took over 0.5 s.",
+            ranges.slower_than(SLOW_READ_US),
+        ),
         (
             "server_read_indexes_failed_total",
-            "Ranges without an answer.",
+            "Number of range requests that failed because the cluster was unavailable.",
             ranges.ended_with(Code::Unavailable),
         ),
-        ("server_health_success", "Good answers of /health.", HEALTHY.get()),
-        ("server_health_failures", "Bad answers of /health.", UNHEALTHY.get()),
-        ("server_learner_promote_successes", "Members promoted here.", done("Cluster/MemberPromote")),
-        ("debugging_lease_granted_total", "Leases granted here.", done("Lease/LeaseGrant")),
-        ("debugging_lease_revoked_total", "Leases revoked here.", done("Lease/LeaseRevoke")),
-        ("debugging_lease_renewed_total", "Leases renewed here.", RENEWALS.get()),
-        ("debugging_mvcc_events_total", "Events sent to watches.", SENT_EVENTS.get()),
+        ("server_health_success", "Number of successful /health checks.", HEALTHY.get()),
+        ("server_health_failures", "Number of failed /health checks.", UNHEALTHY.get()),
+        (
+            "server_learner_promote_successes",
+            "Number of members promoted through this gateway.",
+            done("Cluster/MemberPromote"),
+        ),
+        (
+            "debugging_lease_granted_total",
+            "Number of leases granted through this gateway.",
+            done("Lease/LeaseGrant"),
+        ),
+        (
+            "debugging_lease_revoked_total",
+            "Number of leases revoked through this gateway.",
+            done("Lease/LeaseRevoke"),
+        ),
+        ("debugging_lease_renewed_total", "Number of lease renewals through this gateway.", RENEWALS.get()),
+        ("debugging_mvcc_events_total", "Number of events sent to watchers.", SENT_EVENTS.get()),
     ] {
         page.counter(&format!("etcd_{name}"), help).value(count as f64);
     }
 
     for (name, help, count) in [
-        ("debugging_mvcc_watcher_total", "Open watches.", OPEN_WATCHES.get()),
-        ("debugging_mvcc_slow_watcher_total", "Watches that are behind.", SLOW_WATCHES.get()),
-        ("debugging_mvcc_watch_stream_total", "Open streams of watches.", counters_of("Watch/Watch").open()),
-        ("disk_defrag_inflight", "Open calls of Defragment.", counters_of("Maintenance/Defragment").open()),
+        ("debugging_mvcc_watcher_total", "Number of open watches.", OPEN_WATCHES.get()),
+        (
+            "debugging_mvcc_slow_watcher_total",
+            "Number of watches that are lagging behind.",
+            SLOW_WATCHES.get(),
+        ),
+        (
+            "debugging_mvcc_watch_stream_total",
+            "Number of open watch streams.",
+            counters_of("Watch/Watch").open(),
+        ),
+        (
+            "disk_defrag_inflight",
+            "Number of Defragment requests in progress.",
+            counters_of("Maintenance/Defragment").open(),
+        ),
     ] {
         page.gauge(&format!("etcd_{name}"), help).value(count as f64);
     }
@@ -125,7 +156,7 @@ pub(super) fn render(page: &mut MetricsPage) {
         ("mvcc_hash_rev_duration_seconds", "Maintenance/HashKV", SECOND_US),
         ("debugging_mvcc_db_compaction_total_duration_milliseconds", "KV/Compact", MILLISECOND_US),
     ] {
-        page.histograms(&format!("etcd_{name}"), &format!("How long calls of {method} took."));
+        page.histograms(&format!("etcd_{name}"), &format!("Duration of {method} requests."));
         counters_of(method).add_latencies(page, [], unit_us);
     }
 }

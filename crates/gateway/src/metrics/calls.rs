@@ -275,7 +275,7 @@ pub(crate) fn short_calls() -> ShortCalls {
 /// Adds the metrics of this gateway's RPCs to `page`.
 pub(super) fn render(page: &mut MetricsPage) {
     let writes = || METHODS.values().filter(|method| method.is_one_of(&WRITES));
-    page.gauge("etcd_server_proposals_pending", "Writes at this gateway that wait for their outcome.")
+    page.gauge("etcd_server_proposals_pending", "Number of writes in progress at this gateway.")
         .value(writes().map(MethodCounters::open).sum::<u64>() as f64);
     let failed = writes().flat_map(|method| {
         // As in etcd, a write whose client has given up counts too.
@@ -283,16 +283,16 @@ pub(super) fn render(page: &mut MetricsPage) {
     });
     page.counter(
         "etcd_server_proposals_failed_total",
-        "Writes at this gateway that the cluster didn't answer before they or their clients gave up.",
+        "Number of writes at this gateway that timed out or were canceled before the cluster answered.",
     )
     .value(failed.sum::<u64>() as f64);
 
-    page.counter("grpc_server_started_total", "Calls that have begun.");
+    page.counter("grpc_server_started_total", "Number of RPCs started.");
     for method in METHODS.values() {
         page.labelled(method.labels(), method.started.load(Relaxed) as f64);
     }
 
-    page.counter("grpc_server_handled_total", "Calls that have ended.");
+    page.counter("grpc_server_handled_total", "Number of RPCs completed, whether or not they succeeded.");
     for method in METHODS.values() {
         for (code, count) in (0..).zip(&method.handled) {
             let labels = [("grpc_code", code_name(code))].into_iter().chain(method.labels());
@@ -302,7 +302,7 @@ pub(super) fn render(page: &mut MetricsPage) {
 
     // Leave out the methods that are slow by design. etcd's alerting rule reads this histogram, and
     // would treat their unary RPCs of over 0.15 s as a fault.
-    page.histograms("grpc_server_handling_seconds", "How long calls took, except those that wait by design.");
+    page.histograms("grpc_server_handling_seconds", "Duration of RPCs, except those that block by design.");
     for method in METHODS.values().filter(|method| method.started.load(Relaxed) > 0) {
         if !method.is_one_of(&WAITS) && !method.is_one_of(&SLOW_BY_DESIGN) {
             method.add_latencies(page, method.labels(), SECOND_US);

@@ -197,52 +197,65 @@ impl Processes {
     }
 
     pub(super) fn render(&self, page: &mut MetricsPage) {
-        page.counter("etcd_server_proposals_committed_total", "The highest chosen slot.")
+        page.counter("etcd_server_proposals_committed_total", "Highest chosen (committed) log slot.")
             .value(self.chosen as f64);
-        page.counter("etcd_server_proposals_applied_total", "The highest applied slot.")
+        page.counter("etcd_server_proposals_applied_total", "Highest applied log slot.")
             .value(self.applied as f64);
-        page.gauge("etcd_debugging_mvcc_keys_total", "Keys that exist.").value(self.keys as f64);
-        page.counter("etcd_debugging_server_lease_expired_total", "Leases that have expired.")
+        page.gauge("etcd_debugging_mvcc_keys_total", "Number of keys in the store.").value(self.keys as f64);
+        page.counter("etcd_debugging_server_lease_expired_total", "Number of leases that have expired.")
             .value(self.expired_leases.total as f64);
         if let Some(bytes) = self.quota_bytes {
-            let help = "The size quota, or if that is less, the size plus the least free space of a process.";
+            let help = "The storage quota, or the store's size plus the smallest free disk space of any process, \
+                 whichever is less.";
             page.gauge("etcd_server_quota_backend_bytes", help).value(bytes as f64);
         }
 
         let compacted = self.oldest.filter(|oldest| *oldest > Revision::ZERO).map_or(0, etcd_revision);
-        page.gauge("etcd_debugging_mvcc_compact_revision", "The history begins at this revision.")
+        page.gauge("etcd_debugging_mvcc_compact_revision", "Revision at which the retained history begins.")
             .value(compacted as f64);
         page.counter(
             "etcd_debugging_mvcc_db_compaction_keys_total",
-            "Revisions that the history has dropped.",
+            "Number of revisions that have been dropped from the history.",
         )
         .value(self.dropped_revisions as f64);
-        page.counter("etcd_server_slow_apply_total", "Learners' steps that took over 0.13 s.")
-            .value(self.slow_applies as f64);
-        page.counter("etcd_server_heartbeat_send_failures_total", "Proposers' steps that took over 0.13 s.")
-            .value(self.late_heartbeats as f64);
-        page.gauge("etcd_server_snapshot_apply_in_progress_total", "Learners that are fetching a snapshot.")
-            .value(self.transfers as f64);
+        page.counter(
+            "etcd_server_slow_apply_total",
+            "Number of iterations of learners' event loops that took over 0.13 s.",
+        )
+        .value(self.slow_applies as f64);
+        page.counter(
+            "etcd_server_heartbeat_send_failures_total",
+            "Number of iterations of proposers' event loops that took over 0.13 s.",
+        )
+        .value(self.late_heartbeats as f64);
+        page.gauge(
+            "etcd_server_snapshot_apply_in_progress_total",
+            "Number of learners that are fetching a snapshot.",
+        )
+        .value(self.transfers as f64);
 
-        page.histograms("etcd_disk_wal_fsync_duration_seconds", "How long an acceptor's disk takes to sync.");
+        page.histograms("etcd_disk_wal_fsync_duration_seconds", "Duration of acceptors' syncs to disk.");
         for (node, peer) in self.peers.iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_))) {
             add_durations(page, ("node", node), &peer.commits);
         }
         page.histograms(
             "etcd_disk_backend_commit_duration_seconds",
-            "How long a learner's steps take, in which it applies slots.",
+            "Duration of the iterations of learners' event loops, in which they apply the log.",
         );
         for (node, peer) in self.peers.iter().filter(|(node, _)| matches!(node, NodeId::Learner(_))) {
             add_durations(page, ("node", node), &peer.commits);
         }
 
-        page.histograms("etcd_network_peer_round_trip_time_seconds", "How soon a process answered a scrape.");
+        page.histograms(
+            "etcd_network_peer_round_trip_time_seconds",
+            "Time that a process took to answer this gateway's poll for metrics.",
+        );
         for (node, peer) in &self.peers {
             add_durations(page, ("To", node), &peer.round_trips);
         }
         page.counter(
             "etcd_network_peer_sent_failures_total",
-            "Seconds for which a process didn't answer scrapes.",
+            "Seconds during which a process didn't answer this gateway's polls for metrics.",
         );
         for (node, peer) in &self.peers {
             page.labelled([("To", node)], peer.failures as f64);

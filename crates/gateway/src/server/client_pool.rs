@@ -172,7 +172,8 @@ impl ClientPool {
         if let Err(error) = self.base_context.admin_client.close().await {
             tracing::warn!(
                 %error,
-                "stopping without the cluster's answer; keys of waiting lock calls may stay until their leases end"
+                "the cluster didn't confirm the shutdown; the keys of pending lock requests may remain \
+                 until their leases expire"
             );
         }
     }

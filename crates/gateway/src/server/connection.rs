@@ -141,7 +141,7 @@ pub(crate) async fn serve(
         biased;
         ended = served => ended?,
         () = silence => Err("the client sent no request".into()),
-        () = connection.peer.evicted() => Err("the client doesn't read".into()),
+        () = connection.peer.evicted() => Err("the client isn't reading its responses".into()),
     }
 }
 

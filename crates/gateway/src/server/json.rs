@@ -174,7 +174,7 @@ pub(crate) async fn transcode_call(
     // bytes hold the request's memory reservations, and a copy wouldn't.
     let frame = body.to_bytes();
     if frame.len() < grpc::PREFIX_BYTES {
-        return Err(Status::internal("there is no answer"));
+        return Err(Status::internal("the request produced no response"));
     }
     let response = unary_response(method.output(), frame.slice(grpc::PREFIX_BYTES..))?;
     Ok(ctx.limiter.empty_reservation().attach_to_response(response))

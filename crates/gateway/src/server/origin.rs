@@ -74,14 +74,15 @@ pub(crate) fn refusal<B>(
         || name.bytes().all(|byte| byte == BLANK);
     if is_local && !is_own {
         let text = format!(
-            "{name} isn't a name of this gateway; if it should be, start it with --host-whitelist {name}\n"
+            "{name} isn't a known host name of this gateway. To allow it, start the gateway with \
+             --host-whitelist {name}\n"
         );
         return Some((StatusCode::MISDIRECTED_REQUEST, text));
     }
 
     let foreign =
         header(ORIGIN).filter(|origin| !is_own || !address(origin).eq_ignore_ascii_case(authority))?;
-    Some((StatusCode::FORBIDDEN, format!("pages of {foreign} may not call this gateway\n")))
+    Some((StatusCode::FORBIDDEN, format!("cross-origin requests from {foreign} are not allowed\n")))
 }
 
 #[cfg(test)]

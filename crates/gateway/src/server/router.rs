@@ -240,10 +240,14 @@ fn route<'a>(
             if ctx.membership.registry().is_none() =>
         {
             unimplemented(
-                "members are gateways here: start or stop one; `synod admin change` changes the processes behind them",
+                "members can't be changed through the etcd API in this deployment, where the listed \
+                 members are gateways. Start or stop a gateway, or use `synod admin change` to change \
+                 acceptors, proposers and learners",
             )
         }
-        "/etcdserverpb.Maintenance/Downgrade" => unimplemented("there is no etcd to downgrade"),
+        "/etcdserverpb.Maintenance/Downgrade" => {
+            unimplemented("Synod doesn't support etcd's Downgrade request")
+        }
         _ => route_unary(ctx, reader),
     }
 }
@@ -258,7 +262,7 @@ fn route_unary(ctx: Arc<CallContext>, reader: RequestReader) -> ResponseFuture<'
         ($($path:literal => $call:ident,)*) => {
             match reader.path() {
                 $($path => async move { grpc::unary_charged(&ctx.limiter, &ctx.$call(reader.unary().await?).await?, None) }.boxed(),)*
-                _ => unimplemented("this call isn't served here"),
+                _ => unimplemented("Synod doesn't implement this method"),
             }
         };
     }

@@ -59,8 +59,9 @@ impl Contents {
         };
         if facts.is_stale {
             warn!(
-                "gives a stale snapshot, of revision {}: it reaches neither a leader nor a quorum, so that may lack acknowledged writes",
-                etcd_revision(revision)
+                revision = etcd_revision(revision),
+                "serving a snapshot that may lack acknowledged writes, because neither a leader nor a \
+                 quorum is reachable"
             );
         }
 
@@ -130,10 +131,11 @@ fn bcrypt_hashes(ctx: &CallContext, rights: &Rights, stored: Vec<EtcdPassword>) 
 
     if !lacking.is_empty() {
         warn!(
-            "Synod restores all passwords from this snapshot, but a real etcd would lack those of {} users: {:?}. It gets each \
-             password that is set or used from cluster version 5 on",
-            lacking.len(),
-            &lacking[..lacking.len().min(MAX_LOGGED_USERS)]
+            count = lacking.len(),
+            users = ?&lacking[..lacking.len().min(MAX_LOGGED_USERS)],
+            hint = "from cluster version 5 on, a password is included once it has been set or used",
+            "this snapshot has some passwords only in Synod's format: Synod restores them, but etcd would \
+             not"
         );
     }
     hashes

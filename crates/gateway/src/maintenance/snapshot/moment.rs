@@ -44,13 +44,15 @@ impl Moment {
                 }
                 Err(StateFetchError::Unreadable(why)) => {
                     let text = format!(
-                        "this member can't save a snapshot: {why}, and no other learner can stand in; `synod status` says what to do"
+                        "this member can't save a snapshot: {why}, and no other learner can provide one. \
+                         Run `synod status` for the next step"
                     );
                     return Err(EtcdError::Other(Status::data_loss(text)));
                 }
                 Err(error) if began.elapsed() >= TIMEOUT => {
-                    let text =
-                        format!("this member can't save a snapshot ({error}); try again, or ask another one");
+                    let text = format!(
+                        "this member can't save a snapshot: {error}. Try again, or use another member"
+                    );
                     return Err(EtcdError::Other(Status::unavailable(text)));
                 }
                 Err(_) => sleep(RETRY_INTERVAL).await,

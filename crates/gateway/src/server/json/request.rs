@@ -47,7 +47,7 @@ pub(super) async fn read(
     mut body: Body,
     descriptor: &MessageDescriptor,
 ) -> Result<Bytes, Status> {
-    let unreadable = || Status::invalid_argument("the request can't be read, or is too large");
+    let unreadable = || Status::invalid_argument("the request body is unreadable or too large");
     let mut json = Vec::new();
     let mut reservation = ctx.limiter.empty_reservation();
     let announced = body.size_hint().lower();
@@ -117,7 +117,9 @@ impl<'de> Visitor<'de> for MessageEncoder<'_> {
                 None if STRICT_MESSAGES.contains(&descriptor.name()) => {
                     let known =
                         Vec::from_iter(descriptor.fields().map(|field| field.name().to_string())).join(", ");
-                    return Err(A::Error::custom(format!("unknown field \"{name:.64}\": use only {known}")));
+                    return Err(A::Error::custom(format!(
+                        "unknown field \"{name:.64}\": the valid fields are {known}"
+                    )));
                 }
                 None => _ = map.next_value::<IgnoredAny>()?,
             }
