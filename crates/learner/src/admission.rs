@@ -358,7 +358,10 @@ impl Admission {
         match is_exempt || self.scheduler.is_within_connection_quota(caller, state.config.tuning.connections)
         {
             true => Ok(()),
-            false => Err(ProtocolViolation::new(client, "its user has too many `connections`")),
+            false => Err(ProtocolViolation::new(
+                client,
+                "its user has more connections than the `connections` setting allows",
+            )),
         }
     }
 

@@ -62,7 +62,7 @@ impl<S: Storage> ApplyLoop<'_, S> {
         effects: &mut Out,
     ) -> Result<(), ProtocolViolation> {
         if first < Slot::FIRST && !values.is_empty() {
-            return Err(ProtocolViolation::new(from, "slots count from 1"));
+            return Err(ProtocolViolation::new(from, "slot numbers start at 1"));
         }
 
         let (mut values, mut prefetched) = (values.into_iter(), 0);
@@ -132,8 +132,10 @@ impl<S: Storage> ApplyLoop<'_, S> {
     fn fetch_lease_owners(&mut self, effects: &mut Out) {
         if !self.snapshot_receiver.needs_snapshot() {
             warn!(
-                "S7: a release without lease owners wrote this state, and the next slot needs them: fetches a peer's \
-                 snapshot. If all learners log this, run that release on all learners until they have caught up"
+                hint = "if all learners log this, run the earlier release on all learners until they have \
+                        caught up",
+                "S7: fetching a peer's snapshot, because the next slot needs lease owners, which the \
+                 earlier release that wrote this state didn't record"
             );
             let log = self.replication.log();
             self.snapshot_receiver.begin(log.next().next(), log.known(), self.state, effects);
@@ -149,8 +151,8 @@ impl<S: Storage> ApplyLoop<'_, S> {
 
         if version > ClusterVersion::NEWEST {
             effects.halt(format!(
-                "S7: slot {slot} has cluster version {version}, which this release doesn't support: nothing was lost; start \
-                 the release that the other learners run"
+                "S7: slot {slot} has cluster version {version}, which this release doesn't support. No \
+                 data was lost. Start the release that the other learners run"
             ));
             return false;
         }
@@ -207,10 +209,10 @@ impl<S: Storage> ApplyLoop<'_, S> {
         if slot <= before && !is_idle_repair {
             // The learner has applied the snapshot's slot from the log while the snapshot was in
             // transit.
-            return warn!(%slot, applied = %before, "drops a snapshot that is older than its own state");
+            return warn!(%slot, applied = %before, "discarding a fetched snapshot that is older than this learner's state");
         }
 
-        info!(%before, %slot, "installed a peer's state");
+        info!(%before, %slot, "installed a peer's snapshot");
         if machine.cluster_version() > self.state.machine.cluster_version() {
             self.state.version = self.state.version.max(machine.cluster_version());
             self.checkpoints.on_upgrade(slot, machine.revision());

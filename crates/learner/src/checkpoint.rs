@@ -355,8 +355,9 @@ impl Checkpoints {
             if self.backoff.on_full() {
                 warn!(
                     synced = %self.synced,
-                    "no space on disk for a checkpoint: goes on without one and tries again. Nothing is lost; acceptors keep the slots that aren't \
-                     synced here. Free space in the data directory"
+                    hint = "free space in the data directory",
+                    "no space on disk for a checkpoint; retrying. No data is lost, because acceptors keep \
+                     the log since the last checkpoint"
                 );
             }
             return;
@@ -374,7 +375,7 @@ impl Checkpoints {
             self.is_unsaved = false;
         }
         if self.backoff.on_success() {
-            info!(%slot, "there is space for checkpoints again");
+            info!(%slot, "disk space for checkpoints is available again");
         }
 
         self.synced = self.synced.max(slot);
@@ -390,11 +391,11 @@ impl Checkpoints {
         if is_full && !self.is_storage_full {
             warn!(
                 applied = %machine.applied(),
-                "too much of the state is in no checkpoint: applies no slots until one is durable, and answers no reads that need them. \
-                 Nothing is lost; if the disk is full, free space in the data directory"
+                hint = "if the disk is full, free space in the data directory",
+                "paused applying the log until a checkpoint is written; reads that need newer data will wait"
             );
         } else if !is_full && self.is_storage_full {
-            info!(applied = %machine.applied(), "applies slots again");
+            info!(applied = %machine.applied(), "resumed applying the log");
         }
         self.is_storage_full = is_full;
     }

@@ -94,7 +94,7 @@ fn open_engine(
             file = aside.name,
             renamed = aside.renamed,
             why = aside.why,
-            "set an unusable checkpoint aside; what is missing is learned again"
+            "set an unusable checkpoint aside; the missing changes will be fetched from other members"
         );
     }
     warn_of_small_disk(&writer);
@@ -159,7 +159,7 @@ fn load(
         };
         tracing::warn!(
             limit_bytes = usage.limit_bytes,
-            "its keys don't fit its memory: moves to the disk engine"
+            "switching to the disk engine, because the keys don't fit in memory"
         );
         *engine = Engine::Disk;
     }
@@ -185,7 +185,7 @@ fn on_disk(
         tracing::warn!(
             renamed = %renamed.display(),
             why,
-            "set an unusable store aside; the state is fetched from a peer"
+            "set an unusable store aside; the state will be fetched from a peer"
         );
         set_aside = renamed.file_name().map(|name| name.display().to_string());
     }
@@ -194,7 +194,8 @@ fn on_disk(
     if limit_bytes < AMPLE_MEMORY_BYTES {
         tracing::warn!(
             limit_bytes,
-            "many large writes at once may exhaust so little memory, even with the disk engine: give it {} MiB or more",
+            "the memory limit is low, and many large concurrent writes may exhaust it even with the disk \
+             engine; {} MiB or more is recommended",
             AMPLE_MEMORY_BYTES >> 20
         );
     }
@@ -239,8 +240,9 @@ fn warn_of_small_disk<D: Disk>(writer: &CheckpointFiles<D>) {
         tracing::warn!(
             total_bytes,
             needed_bytes,
-            "its file system is small: checkpoints take up to three times the state. Without space for one this learner serves, but acceptors keep the log \
-             for it, until their disks are full; give it a larger disk"
+            hint = "use a larger disk",
+            "the file system may be too small for checkpoints, which take up to three times the size of \
+             the state; without checkpoints, the acceptors' logs grow until their disks are full"
         );
     }
 }

@@ -127,7 +127,7 @@ impl DivergenceDetector {
             return state.suspects_divergence;
         }
 
-        warn!("S7: the operator has declared the state of {right} right");
+        warn!("S7: an operator has declared the state of {right} correct");
         self.evaluate(false, state, effects)
     }
 
@@ -225,11 +225,13 @@ impl DivergenceDetector {
         match (verdict, state.suspects_divergence) {
             (Verdict::Suspected, false) => {
                 warn!(
-                    "S7: answers no client until it is known whose state is right; see `synod admin divergence`"
+                    hint = "run `synod admin divergence`",
+                    "S7: suspected divergence; not serving clients until it is known which learner's \
+                     state is correct"
                 );
             }
             (Verdict::Consistent, true) => {
-                info!("S7: this learner's state is right; answers clients again");
+                info!("S7: this learner's state is confirmed as correct; serving clients again");
             }
             (Verdict::Consistent, false) | (Verdict::Suspected, true) | (Verdict::Outvoted, _) => {}
         }
@@ -287,7 +289,7 @@ impl DivergenceDetector {
             known.into_iter().map(differing).filter(|(_, compared)| compared.differs.is_some()).collect();
         for (peer, compared) in &differing {
             if !self.logged.contains(&(*peer, *compared)) {
-                error!(%peer, "S7: its hash chain differs from ours: {}", describe_difference(*compared));
+                error!(%peer, "S7: a peer's state hash differs from this learner's: {}", describe_difference(*compared));
             }
         }
         self.logged = differing;
@@ -299,13 +301,13 @@ impl DivergenceDetector {
         let differing: Vec<_> = differing.filter(|(_, compared)| compared.differs.is_some()).collect();
         let first = differing.iter().min_by_key(|(_, compared)| compared.differs);
         let peers: Vec<_> = differing.iter().map(|(peer, _)| peer.to_string()).collect();
-        let why = self.trusted.map_or("A majority of the learners differs from it".into(), |right| {
-            format!("The operator has declared the state of {right} right")
+        let why = self.trusted.map_or("A majority of the learners disagrees with this one".into(), |right| {
+            format!("An operator has declared the state of {right} correct")
         });
         format!(
-            "S7: this learner's state differs from that of {}: {}. {why}, so it \
-             stops before it answers anything wrong. What the cluster acknowledged is safe with the others. Its disk or memory may be \
-             failing: look after them, move its data directory away (keep it: it shows what happened), and start it again: it fetches \
+            "S7: this learner's state differs from that of {}: {}. {why}, so this learner has stopped. \
+             Acknowledged writes are safe on the other learners. Check this host's disk and memory, move \
+             its data directory away (keep it for diagnosis), and restart the learner, which then fetches \
              the state from a peer",
             peers.join(" and "),
             first.map_or_else(String::new, |(_, compared)| describe_difference(*compared)),

@@ -109,10 +109,10 @@ impl<S: Storage> Learner<S> {
     ) -> Result<(), ProtocolViolation> {
         let ballot = chosen.ballot;
         if ballot.proposer != from || ballot.is_none() {
-            return Err(ProtocolViolation::new(from, format!("S5: ballot {ballot} isn't its own")));
+            return Err(ProtocolViolation::new(from, format!("S5: ballot {ballot} isn't the sender's")));
         }
         if ballot > self.state.leader {
-            info!(%ballot, slot = %chosen.prefix, "follows this leader's stream");
+            info!(%ballot, slot = %chosen.prefix, "following a new leader");
             self.state.leader = ballot;
         }
         if ballot == self.state.leader {
@@ -122,7 +122,7 @@ impl<S: Storage> Learner<S> {
             let has_space = !self.checkpoints.acceptors_are_full() && !is_blocked;
             self.lease_expiry.on_leader_heard((ballot, chosen.prefix), has_space);
         } else {
-            debug!(%from, %ballot, leader = %self.state.leader, "takes a deposed leader's values, not its claim to lead");
+            debug!(%from, %ballot, leader = %self.state.leader, "took chosen values from a former leader");
         }
         self.snapshot_receiver.on_chosen(from, &chosen);
         self.replication.on_chosen_prefix(chosen.prefix);
@@ -390,7 +390,7 @@ impl<S: Storage> Role for Learner<S> {
 
     fn on_start(&mut self, effects: &mut Out) {
         let (id, next) = (self.state.config.id, self.replication.log().next());
-        info!(%id, %next, engine = self.state.config.engine, "learns from this slot on");
+        info!(%id, %next, engine = self.state.config.engine, "started applying the log");
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
         SessionExpiry::set_timer(&self.state.config, effects);
         self.relay.set_timer(&self.state, effects);
@@ -410,8 +410,8 @@ impl<S: Storage> Role for Learner<S> {
         }
         match self.state.cluster {
             Some(ours) if ours != cluster => effects.halt(format!(
-                "S12: this learner's data directory belongs to cluster {ours}, but the acceptors belong to {cluster}: nothing was changed; \
-                 start it with the cluster file of {ours}, or give it another --data-dir"
+                "S12: this learner's data directory belongs to cluster {ours}, but the acceptors belong \
+                 to {cluster}. Start it with the cluster file of {ours}, or give it another --data-dir"
             )),
             Some(_) | None => self.state.cluster = Some(cluster),
         }
@@ -431,7 +431,7 @@ impl<S: Storage> Role for Learner<S> {
             info!(
                 number = self.state.rosters.now.number,
                 observer = self.state.is_observer(),
-                "knows these members"
+                "learned the cluster's membership"
             );
             self.replication.on_reconfiguration(&self.state);
         }
@@ -448,7 +448,7 @@ impl<S: Storage> Role for Learner<S> {
             self.handle_arrived_watches(effects);
         }
         if !self.state.accepts(from, &message)? {
-            debug!(%from, "ignores a late message of a removed learner");
+            debug!(%from, "ignored a late message from a removed learner");
             return Ok(());
         }
         if let (ToLearner::QuorumReadReply { news: Some(news), .. }, NodeId::Acceptor(_)) = (&message, from) {
@@ -544,7 +544,7 @@ impl<S: Storage> Role for Learner<S> {
                 | ToLearner::Forward(_)
                 | ToLearner::Status { .. },
                 from,
-            ) => return Err(ProtocolViolation::new(from, "another role sends this message")),
+            ) => return Err(ProtocolViolation::new(from, "its role may not send this message")),
         }
         Ok(())
     }

@@ -17,7 +17,8 @@ use commands::store;
 #[command(
     name = "synod-learner",
     version,
-    about = "Synod's learner: the state; applies what is chosen, answers clients, serves reads (`synod-learner store --help`: check a store)"
+    about = "Synod's learner: applies the log, stores the keys and serves clients. To check its store, see \
+         `synod-learner store --help`"
 )]
 struct Flags {
     #[command(flatten)]
@@ -30,8 +31,9 @@ struct Flags {
     /// Directory for this learner's state; created if missing. Each learner needs its own
     #[arg(long, env = "SYNOD_DATA_DIR", value_name = "DIR")]
     data_dir: PathBuf,
-    /// Where the keys are. auto takes what the directory has, begins in memory, and moves to disk
-    /// before memory runs out. disk converts the memory engine's directory, for good
+    /// Storage engine. `auto` keeps the engine that the directory already uses, starts a new one in
+    /// memory, and switches to disk before memory runs out. `disk` permanently converts a directory
+    /// of the memory engine
     #[arg(long, env = "SYNOD_ENGINE", value_enum, default_value_t = Engine::Auto)]
     engine: Engine,
 }

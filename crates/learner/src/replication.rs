@@ -123,7 +123,7 @@ impl Replication {
     #[inline]
     pub(crate) fn learn(&mut self, from: NodeId, slot: Slot, value: Value) -> Result<(), ProtocolViolation> {
         self.log.learn(slot, value).map_err(|ConflictingValue(slot)| {
-            error!(%from, %slot, "S7: received another value for a slot that it has learned; keeps the first");
+            error!(%from, %slot, "S7: received a different value for an already chosen slot; keeping the first value");
             ProtocolViolation::new(from, format!("S7: slot {slot} was learned with another value"))
         })
     }
@@ -325,7 +325,9 @@ impl Replication {
                 }
             }
             // The reply is late or a duplicate, and its slots are already learned.
-            (false, false) => debug!(from = %source, %first, %next, "ignores a Fetched without new slots"),
+            (false, false) => {
+                debug!(from = %source, %first, %next, "ignored a fetch reply without new slots")
+            }
         }
     }
 

@@ -78,7 +78,7 @@ impl Sessions {
         effects: &mut Out,
     ) {
         if let Err(rejection) = admission.admit(from, Request::Attach, state) {
-            return debug!(%from, ?rejection, "ignores an Attach: the client will try another learner");
+            return debug!(%from, ?rejection, "refused to attach a client, which will try another learner");
         }
 
         let (session, mut pending) = match attach {
@@ -272,5 +272,5 @@ impl Sessions {
 /// Logs that an Attach is ignored because too many clients are attached. Their number is limited
 /// because each attachment takes memory until its client disconnects. The client will retry.
 fn ignore_attach_over_limit(from: ClientId) {
-    warn!(%from, "ignores an Attach: too many clients are attached already");
+    warn!(%from, "refused a client, because this learner has too many clients");
 }

@@ -175,12 +175,14 @@ impl<S: Storage> State<S> {
         );
         match from {
             NodeId::Learner(learner) if learner == self.config.id => {
-                Err(ProtocolViolation::new(from, "it has this learner's own name"))
+                Err(ProtocolViolation::new(from, "it uses this learner's own id"))
             }
             NodeId::Learner(learner) if supplies_data && !self.is_trusted_source(learner) => {
                 let is_late = self.removed_learners.contains(&learner);
-                let refused =
-                    ProtocolViolation::new(from, "it is no member, so it may request data but not supply it");
+                let refused = ProtocolViolation::new(
+                    from,
+                    "it isn't a member, so it may request data but not supply it",
+                );
                 if is_late { Ok(false) } else { Err(refused) }
             }
             NodeId::Acceptor(_) | NodeId::Proposer(_) | NodeId::Learner(_) | NodeId::Client(_) => Ok(true),

@@ -97,10 +97,10 @@ impl fmt::Display for Stall {
         f.write_str(match self {
             Stall::TombstoneCollection => "writes are rate-limited during a range delete",
             Stall::UnsupportedClusterVersion => "this release doesn't support the cluster version",
-            Stall::StorageFull => "too much of the state is in no checkpoint",
-            Stall::HistoryBacklog => "too many changes wait for a range delete",
+            Stall::StorageFull => "too many changes are waiting for a checkpoint",
+            Stall::HistoryBacklog => "too many changes are waiting for a range delete to finish",
             Stall::MissingLeaseOwners => "the state lacks the lease owners that the next slot needs",
-            Stall::HistoryWriter => "the disk writes the history too slowly",
+            Stall::HistoryWriter => "the disk is too slow to keep up with the history of changes",
             Stall::StorageScarce => "writes are rate-limited until a checkpoint is durable",
         })
     }

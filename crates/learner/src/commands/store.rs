@@ -23,7 +23,7 @@ pub(crate) const SUBCOMMAND: &str = "store";
     name = "synod-learner store",
     bin_name = "synod-learner store",
     version,
-    about = "Checks a learner's store while the learner is stopped; never changes anything"
+    about = "Check the store of a stopped learner, without changing it"
 )]
 struct Flags {
     #[command(subcommand)]
@@ -32,7 +32,7 @@ struct Flags {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Read everything, and say whether it is sound or where it is damaged
+    /// Read the whole store, and report whether it is intact or where it is corrupt
     Verify {
         /// The learner's --data-dir.
         directory: PathBuf,
@@ -82,17 +82,21 @@ fn inspect(directory: &Path, cluster: Option<&Path>) -> Result<Inspection, Strin
     }
     let names = disk.names().map_err(|error| error.to_string())?;
     if names.is_empty() {
-        return Err("it is empty, so nothing was verified: is the disk mounted?".into());
+        return Err(
+            "the directory is empty, so nothing was verified\nhint: check that the disk is mounted".into()
+        );
     }
     // Files that were set aside or aren't complete have these words in their names too.
     let is_ours =
         |name: &String| name.contains("checkpoint") || name.contains(STORE_PREFIX) || name == HISTORY_DIR;
     if let (false, Some(other)) = (names.iter().any(is_ours), names.first()) {
-        return Err(format!("this is no learner's directory: it holds {other}, and no checkpoint"));
+        return Err(format!("not a learner's data directory: it contains {other}, but no checkpoint"));
     }
     verify(disk, limits).map(Inspection::Memory).map_err(|error| match error {
         CheckpointError::OtherLimits if cluster.is_none() => {
-            "made under other [limits] than the defaults: name the cluster file with --cluster".into()
+            "the checkpoints were written with [limits] other than the defaults\nhint: name the cluster \
+             file with --cluster"
+                .into()
         }
         error @ (CheckpointError::OtherLimits
         | CheckpointError::OtherEngine
@@ -116,7 +120,7 @@ fn report(directory: &Path, verified: &VerifyReport) -> ExitCode {
             "{}: {learner} of cluster {cluster}: applied slot {applied}, hash chain {chain:016x}, {keys} keys, {sessions} sessions",
             directory.display()
         ),
-        None => println!("{}: no checkpoint that can be used", directory.display()),
+        None => println!("{}: no usable checkpoint", directory.display()),
     }
     ExitCode::from(u8::from(!flaws.is_empty()))
 }

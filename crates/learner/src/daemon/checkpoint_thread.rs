@@ -222,7 +222,8 @@ impl<S: Storage> CheckpointThread<S> {
             learner.on_storage(storage);
         } else {
             tracing::warn!(
-                "no space on disk to fetch a peer's snapshot: tries again; free space in the data directory"
+                hint = "free space in the data directory",
+                "no space on disk to fetch a peer's snapshot; retrying"
             );
             self.storage_retry_batches = STORAGE_RETRY_BATCHES;
         }
@@ -326,8 +327,8 @@ fn write_checkpoint<K: CheckpointWriter>(
 fn lower_priority() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {
-        tracing::debug!(%error, "checkpoints are written at the same priority as the rest");
+        tracing::debug!(%error, "can't lower the priority of the checkpoint thread");
     }
 }
 
-const THREAD_ENDED: &str = "the thread that makes checkpoints has ended";
+const THREAD_ENDED: &str = "the checkpoint thread has exited";

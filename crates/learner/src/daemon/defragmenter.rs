@@ -48,7 +48,7 @@ impl Defragmenter {
         }
 
         if !self.is_active() {
-            tracing::info!(%slot, "defragmentation has begun, and goes on if its caller's deadline passes");
+            tracing::info!(%slot, "defragmentation has begun; it continues even if the request times out");
         }
         self.wanted = self.wanted.max(slot);
         Defragmentation::Running
@@ -94,7 +94,8 @@ impl Defragmenter {
 
     fn give_up(&mut self) {
         tracing::warn!(
-            "defragmentation has ended for lack of room; nothing is lost; free space in the data directory, and ask again"
+            hint = "free space in the data directory, and defragment again",
+            "defragmentation stopped because the disk is too full; no data was lost"
         );
         self.failed = self.wanted;
         self.wanted = self.done;

@@ -38,9 +38,9 @@ pub(crate) fn refuse_wrong_state(directory: &Path) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "S7: the operator has declared the state in {} wrong: nothing was changed; move the directory away, and start again: the \
-         state is fetched from a peer. If that decision was a mistake, delete {}, start this learner, and run `synod admin \
-         divergence --trust` with its name",
+        "S7: an operator has declared the state in {} wrong. Move the directory away and restart this \
+         learner, which then fetches the state from a peer. If the decision was a mistake, delete {}, \
+         start this learner, and run `synod admin divergence --trust` with its name",
         directory.display(),
         path.display()
     ))
@@ -53,7 +53,7 @@ impl DivergenceFile {
         let path = directory.join(NAME);
         let unusable = |why: String| {
             io::Error::other(format!(
-                "{}: {why}; move the data directory away, and start again",
+                "{}: {why}. Move the data directory away, and restart this learner",
                 path.display()
             ))
         };
@@ -62,10 +62,12 @@ impl DivergenceFile {
             read => read.map_err(|error| unusable(error.to_string()))?,
         };
         let peers: Option<Vec<_>> = text.lines().map(parse).collect();
-        let peers = peers.ok_or_else(|| unusable("is damaged".into()))?;
+        let peers = peers.ok_or_else(|| unusable("the file is corrupt".into()))?;
         if !peers.is_empty() {
             warn!(
-                "S7: its state differed from a peer's before the restart: serves no client yet; see `synod admin divergence`"
+                hint = "run `synod admin divergence`",
+                "S7: not serving clients, because this learner's state differed from a peer's before the \
+                 restart"
             );
         }
         learner.suspect_divergence(&peers);
@@ -97,7 +99,12 @@ impl DivergenceFile {
             Err(_) if self.has_warned => {}
             Err(error) => {
                 self.has_warned = true;
-                warn!(%error, "can't create the file {DECLARED_WRONG}: move the data directory away before this learner starts again");
+                warn!(
+                    %error,
+                    file = DECLARED_WRONG,
+                    hint = "move the data directory away before you restart this learner",
+                    "can't record that this learner's state was declared wrong"
+                );
             }
         }
     }
@@ -112,7 +119,11 @@ impl DivergenceFile {
         match written {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 if !std::mem::replace(&mut self.is_failing, true) {
-                    warn!(%error, "can't update the file {NAME}; tries again");
+                    warn!(
+                        %error,
+                        file = NAME,
+                        "can't update the record of suspected divergence; retrying"
+                    );
                 }
             }
             Ok(()) | Err(_) => (self.peers, self.is_failing) = (peers, false),

@@ -102,12 +102,14 @@ impl EngineMove {
     pub(super) fn warning(&self) -> Option<String> {
         let rest = match self.obstacle? {
             Obstacle::NamedEngine => {
-                "--engine memory (SYNOD_ENGINE) keeps them there until the process dies: restart it without that, or give it more memory"
+                "--engine memory (SYNOD_ENGINE) prevents a switch to the disk engine. Restart it without \
+                 that setting, or give it more memory"
             }
             Obstacle::Disk => self.disk_trouble.as_deref()?,
             Obstacle::WayBack => {
-                "below cluster version 6 they move to the disk engine only at the last moment: run `synod admin upgrade`, restart it with \
-                 --engine disk (SYNOD_ENGINE), or give it more memory"
+                "below cluster version 6 it switches to the disk engine only when memory is almost \
+                 exhausted. Run `synod admin upgrade`, restart it with --engine disk (SYNOD_ENGINE), or \
+                 give it more memory"
             }
         };
         Some(format!("its keys are outgrowing its memory, and {rest}"))
@@ -164,14 +166,17 @@ impl EngineMove {
             Choice::Move if !self.is_under_way() => {
                 info!(
                     used_bytes,
-                    limit_bytes, "its keys are outgrowing its memory: moves to the disk engine"
+                    limit_bytes,
+                    "switching to the disk engine, because the keys are outgrowing the available memory"
                 );
                 self.stage = Stage::Due;
             }
             Choice::MoveAtOnce => {
                 warn!(
                     used_bytes,
-                    limit_bytes, "memory is short: moves to the disk engine, and serves nobody until then"
+                    limit_bytes,
+                    "switching to the disk engine, because memory is almost exhausted; not serving \
+                         clients until the switch is complete"
                 );
                 self.stage = Stage::Closing;
             }
@@ -194,8 +199,8 @@ impl EngineMove {
         let needed_bytes = room.needed_bytes.max(learner.machine().storage().bytes());
         (room.free_bytes < needed_bytes).then(|| {
             format!(
-                "a move to the disk engine needs {} MiB of disk, of which {} are free: free space in its data directory, or give it more \
-                 memory, before the process dies",
+                "switching to the disk engine needs {} MiB of disk space, but only {} MiB are free. Free \
+                 space in its data directory, or give it more memory",
                 needed_bytes.div_ceil(1 << 20),
                 room.free_bytes >> 20
             )
@@ -278,7 +283,8 @@ impl EngineMove {
     fn postpone(&mut self, why: &str) {
         self.stage = Stage::Staying;
         self.disk_trouble = Some(format!(
-            "its move to the disk engine has failed, and is tried again: check its disk and free space there, or give it more memory ({why})"
+            "switching to the disk engine failed ({why}) and will be retried. Check its disk and free \
+             space, or give it more memory"
         ));
         self.disk_ticks = RETRY_TICKS;
     }

@@ -45,9 +45,10 @@ impl HistoryThread {
             let wake = wake.clone();
             HistoryFiles::open(Folder(folder.clone()), state, max_bytes, move || _ = wake.try_send(()))
         });
-        let advice = "if that stays so, remove this folder: it has only older revisions";
+        let advice =
+            "If this persists, remove that directory, which holds only the history of older revisions";
         let (files, resume) =
-            opened.map_err(|error| io::Error::other(format!("{}: {error}; {advice}", folder.display())))?;
+            opened.map_err(|error| io::Error::other(format!("{}: {error}. {advice}", folder.display())))?;
         let files = files.retaining_for(min_age_s).fitted_to(memory_bytes);
 
         if host::is_virtual() {
@@ -68,11 +69,11 @@ impl HistoryThread {
                 && let Some(written) = written.upgrade()
             {
                 if let Err(error) = written.write(now_s()) {
-                    warn!(%error, "can't write its history: keeps the latest changes in memory, and tries again");
+                    warn!(%error, "can't write the history to disk; keeping recent changes in memory and retrying");
                     while Arc::strong_count(&written) > 1 && written.write(now_s()).is_err() {
                         std::thread::sleep(RETRY_PAUSE);
                     }
-                    info!("writes its history again");
+                    info!("the history is being written to disk again");
                 }
 
                 // Sync the new data in small steps, so that the next checkpoint needn't flush all
@@ -82,7 +83,7 @@ impl HistoryThread {
 
                 let older = written.write_older(now_s());
                 if !is_backfill_failing && let Err(error) = &older {
-                    warn!(%error, "can't write the older revisions that it has fetched: tries again");
+                    warn!(%error, "can't write the older revisions that were fetched from a peer; retrying");
                 }
                 is_backfill_failing = older.is_err();
             }
@@ -118,7 +119,8 @@ impl HistoryThread {
         if is_in_use {
             warn!(
                 file,
-                "drops its history up to the end of a corrupt file, and fetches what its peers have of it; no key is lost"
+                "dropping the history up to the end of a corrupt file, and fetching it from peers; \
+                 current keys are unaffected"
             );
             learner.enable_backfill();
         }
@@ -138,7 +140,7 @@ impl HistoryThread {
     /// Makes the history durable, up to the checkpoint that is about to be written.
     pub(crate) fn sync(&self) {
         if let Err(error) = self.0.sync(now_s()) {
-            info!(%error, "its history isn't synced: a restart may forget older revisions");
+            info!(%error, "can't sync the history to disk; older revisions may be unavailable after a restart");
         }
     }
 }

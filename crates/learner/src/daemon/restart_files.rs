@@ -63,7 +63,11 @@ impl RestartFiles {
     pub(crate) fn report_corruption(&self, setup: &Setup) {
         let path = self.directory.join(MEMBERS);
         if self.stored_members.is_none() && fs::read(path).is_ok_and(|bytes| decode(&bytes).is_none()) {
-            warn!("the file {MEMBERS} is corrupt, and is rewritten; check the disk");
+            warn!(
+                file = MEMBERS,
+                hint = "check the disk",
+                "rewriting the saved member list, which is corrupt"
+            );
             setup.report_corruption(MEMBERS.into());
         }
     }
@@ -103,7 +107,12 @@ impl RestartFiles {
         let bytes = [&wire::hash_of(members).to_le_bytes()[..], &wire::encode_opaque(members)].concat();
         let saved = replace_file(&self.directory, MEMBERS, &bytes);
         if let Err(error) = &saved {
-            warn!(%error, "can't write the file {MEMBERS}: keep the cluster file up to date");
+            warn!(
+                %error,
+                file = MEMBERS,
+                hint = "keep the cluster file up to date",
+                "can't save the member list"
+            );
         }
         saved.is_ok()
     }
@@ -133,7 +142,11 @@ impl RestartFiles {
             && let Err(error) =
                 replace_file(&self.directory, STOPPED_CLEANLY, marker_text(learner).as_bytes())
         {
-            warn!(%error, "can't write the file {STOPPED_CLEANLY}: the next start counts as one after a crash");
+            warn!(
+                %error,
+                file = STOPPED_CLEANLY,
+                "can't record the clean shutdown; the next start will be treated as recovery from a crash"
+            );
         }
     }
 }

@@ -118,7 +118,7 @@ impl StateFiles {
             synod_daemon::find_corrupt_files(&self.directory, self.integrity.targets(Remedy::Checkpoint))
         {
             if self.integrity.on_corrupt_file(&file) {
-                error!(file, "a file is corrupt, and is rewritten before the process stops; check the disk");
+                error!(file, hint = "check the disk", "rewriting a corrupt file before shutdown");
             }
         }
 
@@ -140,7 +140,8 @@ impl StateFiles {
         if let Some((file, _)) = self.integrity.corruption() {
             error!(
                 file,
-                "stops with a corrupt file; keep the data directory until another learner or a backup has supplied the state"
+                hint = "keep the data directory until another learner or a backup has supplied the state",
+                "stopping with a corrupt file that isn't repaired"
             );
         }
         Ok(())
@@ -153,8 +154,9 @@ impl StateFiles {
             && learner.snapshot_receiver.needs_snapshot()
         {
             return Some(format!(
-                "it has set the corrupt {file} aside, and needs another learner's snapshot; if none has the state, keep all data \
-                 directories, and run `synod admin recover` with a backup or archive"
+                "it has set the corrupt {file} aside, and needs another learner's snapshot. If no learner \
+                 has the state, keep all data directories, and run `synod admin recover` with a backup or \
+                 archive"
             ));
         }
 
@@ -166,25 +168,30 @@ impl StateFiles {
 
         let needed_bytes = second_store_bytes(learner);
         let advice = if learner.state.suspects_divergence {
-            "the repair waits for `synod admin divergence`".into()
+            "The repair can't start until the suspected divergence is resolved: run `synod admin divergence`"
+                .into()
         } else if learner.checkpoints.is_disk_full() {
-            "keep it running, and free space in its data directory".into()
+            "Keep it running, and free space in its data directory".into()
         } else if remedy == Remedy::Checkpoint {
-            "keep it running until it has rewritten that file from memory".into()
+            "Keep it running until it has rewritten that file from memory".into()
         } else if learner.snapshot_receiver.needs_snapshot() || learner.checkpoints.is_unsaved() {
-            "it is replacing its store with a peer's snapshot".into()
+            "It is replacing its store with a peer's snapshot".into()
         } else if learner.state.peers().next().is_none() {
-            "no other learner can supply the state: try `synod backup` now, keep all data directories, and run `synod admin recover` with a backup or archive".into()
+            "No other learner can supply the state. Try `synod backup` now, keep all data directories, \
+             and run `synod admin recover` with a backup or archive"
+                .into()
         } else if self.measure_free_bytes() < needed_bytes {
             format!(
-                "the repair needs {} MiB of free space in its data directory",
+                "The repair needs {} MiB of free space in its data directory",
                 needed_bytes.div_ceil(1 << 20)
             )
         } else {
-            "it waits for another learner that passes a scrub: start those that are down. If all are corrupt, try `synod backup` now, \
-             keep all data directories, and run `synod admin recover` with a backup or archive".into()
+            "The repair needs another learner with intact files, so start any that are down. If all are \
+             corrupt, try `synod backup` now, keep all data directories, and run `synod admin recover` \
+             with a backup or archive"
+                .into()
         };
-        Some(format!("its file {file} is corrupt, so {consequence}; {advice}"))
+        Some(format!("its file {file} is corrupt, so {consequence}. {advice}"))
     }
 }
 

@@ -209,7 +209,7 @@ impl Backfill {
         self.store_run(history);
 
         if self.fetched_bytes > 0 && !self.is_under_way(history, state) {
-            info!(bytes = self.fetched_bytes, oldest = %history.oldest_readable(), "has fetched older revisions");
+            info!(bytes = self.fetched_bytes, oldest = %history.oldest_readable(), "finished fetching older revisions from peers");
             self.fetched_bytes = 0;
         }
 
@@ -252,7 +252,7 @@ impl Backfill {
         effects: &mut Out,
     ) {
         if !may_serve(state) {
-            return debug!(%from, "S7: sends no history that may be wrong");
+            return debug!(%from, "S7: not sending history, because this learner's state may be wrong");
         }
 
         // Decide whether to include the changes at the compacted revision itself. They contain the
@@ -266,7 +266,7 @@ impl Backfill {
         let pages = match history.pages_before(end, floor, CHUNK_BYTES.min(state.config.tuning.chunk_bytes)) {
             Ok(pages) => pages.iter().map(Page::to_bytes).collect(),
             Err(HistoryReadError::Forgotten) if !self.is_receiving(history) => Vec::new(),
-            Err(_) => return debug!(%from, "may have that part of the history later"),
+            Err(_) => return debug!(%from, "can't send the requested history yet"),
         };
         effects.send_control(from, Control::Backfill(BackfillNote::Pages(end, pages)));
     }
@@ -282,14 +282,15 @@ impl Backfill {
         effects: &mut Out,
     ) {
         if !state.is_trusted_source(from) {
-            return debug!(%from, "takes no history from a learner that is no member");
+            return debug!(%from, "ignored history from a learner that isn't a member");
         }
         let Some(cursor) = self.cursor(history).filter(|cursor| cursor.spot == end) else {
-            return debug!(%from, "ignores a part of the history that isn't the next one");
+            return debug!(%from, "ignored an out-of-order part of the history");
         };
 
         let pages = decode(pages, cursor).unwrap_or_else(|| {
-            warn!(%from, "a peer's older revisions are damaged, or don't lead up to its own: asks another");
+            warn!(%from, "the older revisions from a peer are corrupt or don't match this learner's history; \
+                 trying another peer");
             Vec::new()
         });
         if pages.is_empty() {
@@ -298,7 +299,7 @@ impl Backfill {
         }
 
         if self.fetched_bytes == 0 {
-            info!(%from, upto = %cursor.revision, "fetches older revisions, and serves meanwhile");
+            info!(%from, upto = %cursor.revision, "fetching older revisions from a peer in the background");
         }
         let bytes: u64 = pages.iter().map(|page| page.head.bytes).sum();
         self.run.extend(pages);

@@ -310,7 +310,7 @@ impl QuorumReads {
         let timer_slot = self.timer_slot.take();
         let slot = timer_slot.and_then(|timer_slot| self.highest_unsettled(timer_slot));
         if let Some(slot) = slot.filter(|slot| *slot > known) {
-            debug!(%slot, %known, "reads wait for an unsettled slot");
+            debug!(%slot, %known, "reads are waiting for a slot that isn't known to be chosen");
             state
                 .connected_proposers()
                 .for_each(|proposer| effects.send(proposer, ToProposer::Settle { slot }));

@@ -163,7 +163,7 @@ impl Bypass {
         let after = fetched.first.plus(fetched.values.len() as u64);
         if after > next {
             if self.winner.replace(from) != Some(from) {
-                info!(%from, "chosen slots come late: fetches them from this acceptor");
+                info!(%from, "chosen slots are arriving late; fetching them from an acceptor instead");
             }
             if fetched.first <= next {
                 self.begin_race(after, effects);

@@ -121,7 +121,7 @@ impl CatchUp {
     pub(super) fn fetch<S: Storage>(&mut self, gap: SlotRange, state: &State<S>, effects: &mut Out) {
         self.pipeline = None;
         let Some(source) = self.pick_source(gap.first, &state.connected) else { return };
-        debug!(%source, slots = %gap, "fetches what it missed");
+        debug!(%source, slots = %gap, "fetching missed slots");
         send_fetch(source, Fetch { first: gap.first, last: gap.last }, effects);
         self.set_timeout(gap, &state.config, effects);
     }

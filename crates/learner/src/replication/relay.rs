@@ -159,7 +159,7 @@ impl Relay {
             return;
         }
         if self.via.replace((from, EXPIRY_TICKS)).is_none() {
-            info!(relay = %from, "hears no leader: follows through this peer");
+            info!(relay = %from, "no contact with the leader; receiving the log through a peer");
         }
     }
 }

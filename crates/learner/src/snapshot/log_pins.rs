@@ -49,7 +49,7 @@ impl LogPins {
         let Some(applied) = self.peers.get_mut(&peer) else { return };
         *applied = slot.max(*applied);
         if applied.next() >= tail {
-            debug!(%peer, %slot, "this learner keeps all the log that the peer needs: pins nothing for it");
+            debug!(%peer, %slot, "released the log that was retained for a peer, which no longer needs it");
             self.peers.remove(&peer);
         }
     }
@@ -60,7 +60,8 @@ impl LogPins {
         if self.since_bytes > self.max_bytes && !self.peers.is_empty() {
             warn!(
                 budget_bytes = self.max_bytes,
-                "the log grew over pin_bytes while peers fetched what came after their snapshot: pins nothing for them"
+                "stopped retaining the log for peers that are catching up after a snapshot, because it \
+                 exceeded pin_bytes"
             );
             self.peers.clear();
         }

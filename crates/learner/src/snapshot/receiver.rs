@@ -306,7 +306,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             return;
         }
         let applied = state.machine.applied();
-        info!(next = %applied.next(), %floor, "nobody's log has its next slot any more: fetches a snapshot of a peer");
+        info!(next = %applied.next(), %floor, "fetching a snapshot from a peer, because the log that this learner needs has been truncated");
         self.download = Some(Download::new(floor.previous()));
         // Only a new learner is rate-limited. A learner that already had a state should return to
         // service quickly.
@@ -338,7 +338,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             || download.backoff.is_full()
             || download.idle_ms >= MAX_REPAIR_IDLE_MS
         {
-            warn!(%source, "the snapshot for the repair didn't arrive; keeps its corrupt store, and tries again later");
+            warn!(%source, "the snapshot for the repair didn't arrive; keeping the corrupt store and retrying later");
             self.has_leftover = true;
             self.download = None;
         }
@@ -350,7 +350,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         let Some(download) = &self.download else { return };
         let is_needed = download.building.as_ref().is_some_and(|(slot, _)| applied < *slot);
         if !is_needed {
-            info!(%applied, "learned its next slot from the log after all: needs no snapshot");
+            info!(%applied, "canceled the snapshot transfer, because this learner caught up from the log");
             self.download = None;
             self.rate_limit.end();
         }
@@ -419,7 +419,7 @@ impl<S: Storage> SnapshotReceiver<S> {
                 download.source = None;
                 return;
             };
-            warn!(%slot, "no peer keeps the snapshot any more: starts over with another");
+            warn!(%slot, "no peer has the snapshot any more; restarting the transfer with a new snapshot");
             download.start_over();
         }
 
@@ -436,10 +436,10 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
         let Some(download) = &mut self.download else { return };
         if download.backoff.is_full() {
-            return debug!("waits for space on disk");
+            return debug!("the snapshot transfer is waiting for disk space");
         }
         if download.building.is_none() && self.storage.is_none() {
-            return debug!("waits for an empty storage");
+            return debug!("the snapshot transfer is waiting for an empty store");
         }
 
         let Some(from) = download.source else { return };
@@ -506,7 +506,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             return None;
         }
         if !chunk.is_intact() {
-            error!(%from, slot = %chunk.slot, "a chunk of its snapshot is damaged: asks another");
+            error!(%from, slot = %chunk.slot, "received a corrupt snapshot chunk; trying another peer");
             download.refused.insert(from);
             return None;
         }
@@ -522,7 +522,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             },
         };
         if let Err(error) = builder.push_chunk(&chunk.bytes) {
-            error!(%from, %slot, %error, "can't use its snapshot: starts over");
+            error!(%from, %slot, %error, "can't use a peer's snapshot; restarting the transfer");
             self.refuse_snapshot(from);
             return None;
         }
@@ -558,9 +558,11 @@ impl<S: Storage> SnapshotReceiver<S> {
                 return Some(machine);
             }
             Ok(machine) => {
-                error!(%from, %slot, found = %machine.applied(), "its snapshot is of another slot: starts over");
+                error!(%from, %slot, found = %machine.applied(), "a peer's snapshot is for an unexpected slot; restarting the transfer");
             }
-            Err(error) => error!(%from, %slot, %error, "can't use its snapshot: starts over"),
+            Err(error) => {
+                error!(%from, %slot, %error, "can't use a peer's snapshot; restarting the transfer")
+            }
         }
         self.refuse_snapshot(from);
         None
@@ -572,8 +574,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         let Some(Download { backoff, .. }) = &mut self.download else { return };
         if backoff.on_full() {
             warn!(
-                "no space on disk for a peer's snapshot: tries again by itself. Nothing is lost, and this learner goes on serving \
-                 the state that it has; free space in the data directory"
+                hint = "free space in the data directory",
+                "no space on disk for a peer's snapshot; retrying, and serving the current state meanwhile"
             );
         }
         effects.set_timer(Timer::Transfer, Delay::exactly(backoff.retry_ms()));
@@ -587,7 +589,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             builder.is_full()
         });
         if !is_full && backoff.on_success() {
-            info!("there is space for a peer's snapshot again");
+            info!("disk space for a peer's snapshot is available again");
         }
         !is_full
     }
@@ -627,14 +629,16 @@ fn log_stuck<S: Storage>(state: &State<S>, download: &mut Download<S>) {
         error!(
             next = %state.machine.applied().next(),
             floor = %download.min_slot.next(),
-            "no acceptor keeps the next slot any more, and no connected learner has applied it: can't go on, and tries again. Nothing \
-             that was acknowledged is lost while one other learner has its data directory: start that learner. If it runs but suspects \
-             divergence, see `synod admin divergence`. If all of them are gone, `synod admin recover` makes a new cluster from a backup or archive and the acceptors' votes"
+            hint = "start another learner that still has its data directory; if one is running but \
+                    suspects divergence, run `synod admin divergence`; if all are lost, run `synod admin \
+                    recover` with a backup or archive",
+            "can't catch up, because the acceptors have truncated the log and no connected learner can \
+             supply a snapshot; retrying"
         );
     }
 }
 
 /// Logs a message that is a duplicate, or that replies to an earlier request or download.
 fn ignore_stale(from: LearnerId) {
-    debug!(%from, "ignores a chunk of a snapshot that wasn't asked for, or was asked for before");
+    debug!(%from, "ignored an unexpected or duplicate snapshot chunk");
 }

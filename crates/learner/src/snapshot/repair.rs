@@ -78,7 +78,7 @@ impl StoreRepair {
         for id in state.connected_learners().filter(|id| state.is_trusted_source(*id)) {
             let peer = self.peers.entry(id).or_default();
             if peer.is_intact && peer.asked_at.is_some_and(|slot| peer.applied >= slot) {
-                info!(source = %id, "fetches a snapshot to replace its corrupt store; clients use other learners meanwhile");
+                info!(source = %id, "fetching a snapshot to replace the corrupt store; clients use other learners meanwhile");
                 peer.postpone();
                 return receiver.begin_repair(id, state, effects);
             }

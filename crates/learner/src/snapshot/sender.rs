@@ -204,7 +204,8 @@ impl<S: Storage> SnapshotSender<S> {
                 warn!(
                     slot = %snapshot.applied(),
                     budget_bytes = max_log_bytes,
-                    "the log grew over pin_bytes while a snapshot was fetched: drops the snapshot, and the transfer starts over"
+                    "dropped a snapshot that a peer was fetching, because the log retained for it \
+                     exceeded pin_bytes; the transfer will restart"
                 );
             }
             usage.since_bytes <= max_log_bytes
@@ -241,7 +242,7 @@ impl<S: Storage> SnapshotSender<S> {
         let position =
             if fetch.cursor.is_empty() { Ok(Cursor::start()) } else { wire::decode_opaque(&fetch.cursor) };
         let position = position
-            .map_err(|error| ProtocolViolation::new(from, format!("the cursor of a snapshot: {error}")))?;
+            .map_err(|error| ProtocolViolation::new(from, format!("invalid snapshot cursor: {error}")))?;
 
         // A state that may have diverged is never sent (S7: learners whose states differ don't
         // serve). A store with a corrupt table isn't sent to peers. The transfer would fail at that
@@ -294,7 +295,11 @@ impl<S: Storage> SnapshotSender<S> {
     #[cold]
     fn on_failed_read(&mut self, from: NodeId, none: NoSnapshot, why: &str, effects: &mut Out) {
         if !std::mem::replace(&mut self.has_failed_read, true) {
-            error!(%why, "can't send a snapshot, because a record can't be read; check the disk, and see `synod status`");
+            error!(
+                %why,
+                hint = "check the disk, and run `synod status`",
+                "can't send a snapshot, because a record can't be read"
+            );
         }
 
         if matches!(from, NodeId::Client(_)) {
@@ -387,7 +392,7 @@ impl<S: Storage> SnapshotSender<S> {
         if self.served.is_empty() {
             effects.set_timer(Timer::Give, Delay::exactly(state.config.tuning.snapshot_keep_ms));
         }
-        info!(slot = %state.machine.applied(), "keeps a snapshot to be fetched");
+        info!(slot = %state.machine.applied(), "created a snapshot for a peer or client to fetch");
 
         // A transfer may continue at another learner, so all learners must produce the same
         // snapshot. So the cluster version determines how the snapshot records the cluster's ID:
@@ -406,7 +411,7 @@ impl<S: Storage> SnapshotSender<S> {
             usage.idle_ms = usage.idle_ms.saturating_add(keep_ms);
             usage.pinned_ticks = usage.pinned_ticks.saturating_sub(1);
             if !stays {
-                info!(slot = %snapshot.applied(), "nobody fetches the snapshot: drops it");
+                info!(slot = %snapshot.applied(), "dropped a snapshot that is no longer being fetched");
             }
             stays
         });

@@ -183,7 +183,7 @@ fn s7_the_operator_decides_between_two_learners() {
         [1, 2, 7].into_iter().for_each(|at| trust(&mut peers, at, right));
         peers.compare(12);
         assert_eq!((peers.halted(), peers.suspecting()), (halted.clone(), vec![]), "l{right} is right");
-        assert!(peers.halted[&halted[0]].contains(&format!("declared the state of l{right} right")));
+        assert!(peers.halted[&halted[0]].contains(&format!("declared the state of l{right} correct")));
     }
     let mut peers = two_that_differ();
     trust(&mut peers, 2, 2);

@@ -126,8 +126,8 @@ fn an_empty_missing_or_foreign_directory_is_not_called_sound() {
 fn i12_every_kind_of_damage_is_reported_with_its_file_and_offset() {
     type Damage = fn(&Path);
     let kinds: [(&str, Damage, &str); 6] = [
-        ("a changed bit", |file| change(file, |bytes| bytes[70] ^= 4), "is damaged at offset"),
-        ("a changed head", |file| change(file, |bytes| bytes[20] ^= 1), "is damaged at offset"),
+        ("a changed bit", |file| change(file, |bytes| bytes[70] ^= 4), "is corrupt at offset"),
+        ("a changed head", |file| change(file, |bytes| bytes[20] ^= 1), "is corrupt at offset"),
         ("a cut", |file| change(file, |bytes| bytes.truncate(bytes.len() - 9)), "offset"),
         ("bytes behind its end", |file| change(file, |bytes| bytes.push(0)), "offset"),
         ("zeros", |file| change(file, |bytes| bytes.fill(0)), "offset"),
@@ -165,7 +165,7 @@ fn i12_a_missing_or_renamed_file_is_reported() {
     assert!(code == 1 && text.contains("the checkpoint before it is missing"), "{text}");
     std::fs::copy(&files[1], &files[0]).unwrap();
     let (code, text) = dir.verify();
-    assert!(code == 1 && text.contains("it has another file's name"), "{text}");
+    assert!(code == 1 && text.contains("its header doesn't match its file name"), "{text}");
     std::fs::write(&files[0], whole).unwrap();
     assert_eq!(dir.verify().0, 0);
 }
