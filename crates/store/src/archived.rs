@@ -80,7 +80,10 @@ impl<S: Storage> ArchiveLoader<S> {
         let granted =
             |leases: &Leases| Vec::from_iter(leases.iter_after(None).map(|(id, it)| (id, it.ttl_ms)));
         if granted(leases) != granted(&self.leases) {
-            return Err(SnapshotError::Impossible { item: 0, what: "other leases than the archive has" });
+            return Err(SnapshotError::Impossible {
+                item: 0,
+                what: "the leases differ from those in the archive",
+            });
         }
 
         // A keyless snapshot doesn't record which keys are attached to each lease, so take that

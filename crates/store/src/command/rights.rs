@@ -38,7 +38,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         Arc::make_mut(self.authorizer).change(replacement.unwrap_or(change))?;
         self.leases.owners_mut().on_rights_changed(self.authorizer.rights());
         let by = actor.map_or("the cluster's operator".into(), |actor| format!("{actor:?}"));
-        info!(slot = %self.apply_state.applied.next(), by, change = description, "changed who may do what");
+        info!(slot = %self.apply_state.applied.next(), by, change = description, "changed users, roles or authentication settings");
         self.hash.rights(self.authorizer.rights());
         self.observer.see_other(HistoryEntry::Rights(encoded.as_deref().unwrap_or(bytes)));
         Ok(Outcome::RightsChanged)

@@ -31,12 +31,14 @@ pub enum RecoveryTarget {
 pub enum ReplayError {
     /// A page after this revision is missing, or is inconsistent with the earlier pages.
     #[error(
-        "changes after revision {0} are missing: bring back the file that has them, or name a moment up to there"
+        "changes after revision {0} are missing from the archive. Put back the file that contains them, \
+         or choose a point no later than that revision"
     )]
     Hole(Revision),
     /// The target is a time, but the slots after this revision have no timestamp.
     #[error(
-        "changes after revision {0} have no time, since a proposer of an earlier release led: name a revision"
+        "changes after revision {0} have no timestamps, because the leader ran an earlier release. \
+         Specify a revision instead of a time"
     )]
     NoTime(Revision),
 }

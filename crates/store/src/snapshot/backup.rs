@@ -22,24 +22,22 @@ pub enum BackupError {
     #[error("the backup can't be read: {0}")]
     Io(#[from] io::Error),
     /// Another kind of file, or a backup in another format.
-    #[error("this isn't a backup, or it has a format that this release doesn't know")]
+    #[error("the file isn't a backup, or its format isn't supported by this release")]
     NotABackup,
     /// The file is corrupt.
-    #[error("the backup is damaged, {offset} bytes from its start: use another copy of it")]
+    #[error("the backup is corrupt at byte offset {offset}: use another copy of it")]
     Damaged {
         /// Where the corrupt part begins.
         offset: u64,
     },
     /// The file is truncated: its end mark is missing.
-    #[error("the backup is cut after {offset} bytes: it was copied or written only in part")]
+    #[error("the backup is truncated after {offset} bytes: it was only partly written or copied")]
     Cut {
         /// Where the file ends.
         offset: u64,
     },
     /// There are bytes after the end mark.
-    #[error(
-        "the backup has bytes after its end mark, {offset} bytes from its start: this isn't the file that was written"
-    )]
+    #[error("the backup has unexpected data after its end marker, at byte offset {offset}")]
     Trailing {
         /// Where these bytes begin.
         offset: u64,
@@ -69,7 +67,8 @@ impl<W: Write> BackupWriter<W> {
     /// Appends a chunk, which is never empty.
     pub fn chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
         let length = u32::try_from(chunk.len()).ok().filter(|length| *length > 0);
-        let length = length.ok_or_else(|| io::Error::other("a chunk of a backup has 1 byte to 4 GiB"))?;
+        let length =
+            length.ok_or_else(|| io::Error::other("a backup chunk must be between 1 byte and 4 GiB long"))?;
         self.frame(length, chunk)
     }
 

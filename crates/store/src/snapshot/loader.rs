@@ -39,7 +39,7 @@ use crate::storage::{RecordRef, Storage};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// Bytes that aren't a chunk of this release's format.
-    #[error("item {item} of the snapshot can't be read: it is damaged, or from another release")]
+    #[error("item {item} of the snapshot can't be decoded: it is corrupt, or from another release")]
     Malformed {
         /// The number of items before the unreadable one.
         item: u64,
@@ -55,7 +55,7 @@ pub enum SnapshotError {
         got: u64,
     },
     /// An item that no valid snapshot has at this position.
-    #[error("item {item} of the snapshot is impossible: {what}")]
+    #[error("item {item} of the snapshot is invalid: {what}")]
     Impossible {
         /// The number of items before the invalid one.
         item: u64,
@@ -63,7 +63,7 @@ pub enum SnapshotError {
         what: &'static str,
     },
     /// The snapshot comes from a cluster with other `[limits]` settings.
-    #[error("the snapshot was made in a cluster with other [limits]: it can't be used here")]
+    #[error("the snapshot can't be used, because it was made in a cluster with different [limits]")]
     OtherLimits,
     /// The delta builds on another state.
     #[error("the snapshot holds the changes since slot {theirs}, but this state is at slot {ours}")]
@@ -74,7 +74,7 @@ pub enum SnapshotError {
         ours: Slot,
     },
     /// The digest of the items is wrong, so some bytes are corrupt.
-    #[error("the snapshot's digest differs after {items} items: it is damaged")]
+    #[error("the snapshot is corrupt: checksum mismatch after {items} items")]
     Digest {
         /// The number of items loaded so far.
         items: u64,
@@ -310,7 +310,10 @@ impl<S: Storage> SnapshotLoader<S> {
             Item::Owner(index) => self.owner(index),
             Item::Quota(quota) => {
                 self.authorizer.set_quota(Some(quota));
-                self.check(matches!(self.stage, Stage::Sessions(_, None)), "a size quota in the wrong place")
+                self.check(
+                    matches!(self.stage, Stage::Sessions(_, None)),
+                    "a storage quota in the wrong place",
+                )
             }
             Item::Attached(key, lease) => self.attached(key, lease),
             Item::Key(key, record) => {
@@ -320,7 +323,7 @@ impl<S: Storage> SnapshotLoader<S> {
             Item::KeyDeleted(key) => {
                 self.key_in_order(key)?;
                 let existed = self.storage.delete(key, |_| {});
-                self.check(existed, "a key was deleted that was never there")
+                self.check(existed, "a delete of a key that doesn't exist")
             }
             Item::End(items, digest) => self.end(items, digest),
         }
@@ -339,8 +342,11 @@ impl<S: Storage> SnapshotLoader<S> {
         }
 
         let ApplyState { applied, revision, restoring, .. } = header.apply_state;
-        self.check(applied >= ours.applied, "changes that end before the state to which they belong")?;
-        self.check(restoring.is_none() || revision.0 == 0, "a restore under way in a state with mutations")?;
+        self.check(applied >= ours.applied, "changes that end before the state to which they apply")?;
+        self.check(
+            restoring.is_none() || revision.0 == 0,
+            "an unfinished restore in a state that already has writes",
+        )?;
         self.check(header.sessions <= self.limits.sessions, "more sessions than the limit")?;
         self.stage = Stage::Sessions(header, None);
         Ok(())
@@ -352,7 +358,10 @@ impl<S: Storage> SnapshotLoader<S> {
         };
         header.apply_state.version = Some(version);
         self.storage.on_cluster_version(version);
-        self.check(version >= ClusterVersion::V3, "a cluster version that is no replicated state")?;
+        self.check(
+            version >= ClusterVersion::V3,
+            "a cluster version that is too low to be stored in a snapshot",
+        )?;
         // If the cluster version is too new for this release, the keys can still be read, but no
         // slot could be applied. So accept it only with `any_limits`, which is set for loaders that
         // merely read a snapshot.
@@ -408,7 +417,7 @@ impl<S: Storage> SnapshotLoader<S> {
             return self.check(false, "a raised limit in the wrong place");
         };
         header.apply_state.raised_value_bytes = value_bytes;
-        self.check(value_bytes <= MAX_VALUE_BYTES, "a limit of values that this release doesn't support")
+        self.check(value_bytes <= MAX_VALUE_BYTES, "a value size limit that this release doesn't support")
     }
 
     fn extend_origin(&mut self, extend: impl FnOnce(&mut SnapshotOrigin)) -> Result<(), SnapshotError> {
@@ -439,7 +448,7 @@ impl<S: Storage> SnapshotLoader<S> {
 
         self.sessions.end(id);
         let nonce_free = self.sessions.set(id, session);
-        self.check(nonce_free, "two sessions of one nonce")
+        self.check(nonce_free, "two sessions with the same nonce")
     }
 
     fn lease(&mut self, id: LeaseId, lease: Lease) -> Result<(), SnapshotError> {
@@ -447,13 +456,13 @@ impl<S: Storage> SnapshotLoader<S> {
         self.check(is_in_order, "a lease in the wrong place")?;
         self.check(lease.renewed <= self.apply_state().applied, "a lease renewed at a later slot")?;
         let is_new = self.leases.grant(id, lease.ttl_ms, lease.renewed);
-        self.check(is_new, "two leases of one number")
+        self.check(is_new, "two leases with the same ID")
     }
 
     fn owner(&mut self, index: u32) -> Result<(), SnapshotError> {
         let (Some(lease), Some(name)) = (self.leases.last(), self.owner_candidates.get(index as usize))
         else {
-            return self.check(false, "an owner that has no lease, or is no user");
+            return self.check(false, "a lease owner without a lease, or who isn't a user");
         };
         name.iter().for_each(|name| self.leases.owners_mut().set(lease, name));
         self.owners += 1;
@@ -464,7 +473,7 @@ impl<S: Storage> SnapshotLoader<S> {
         let is_in_order = matches!(self.stage, Stage::Sessions(..));
         self.check(is_in_order, "a lease's key in the wrong place")?;
         let is_free = self.leases.lease_of(key).is_none() && self.leases.get(lease).is_some();
-        self.check(is_free, "a key of two leases, or of one that isn't there")?;
+        self.check(is_free, "a key that is attached to two leases, or to a missing lease")?;
         self.leases.attach(key, Some(lease));
         Ok(())
     }
@@ -502,15 +511,15 @@ impl<S: Storage> SnapshotLoader<S> {
         let (Stage::Sessions(header, _) | Stage::Keys(header)) = self.stage else {
             return self.check(false, "an end in the wrong place");
         };
-        self.check(items == self.items, "an end after another number of items")?;
+        self.check(items == self.items, "an end marker with the wrong item count")?;
         self.check_digest(digest)?;
         self.check(
             self.skips_tables || self.sessions.len() == header.sessions,
-            "another number of sessions than the header says",
+            "the number of sessions doesn't match the header",
         )?;
         self.check(
             self.storage.len() == if self.is_keyless { 0 } else { header.keys },
-            "another number of keys than the header says",
+            "the number of keys doesn't match the header",
         )?;
         self.stage = Stage::Ended(header);
         Ok(())

@@ -65,12 +65,12 @@ fn impossible_items_are_refused_even_with_a_right_digest() {
     refused("an end in the wrong place", |_| true);
     refused("a key in the wrong place", |encoder| encoder.key(b"k", record(2, b"")));
     refused("a second header", items(|encoder| encoder.header(&header())));
-    refused("another number of sessions", items(|encoder| encoder.key(b"k", record(2, b"v"))));
-    refused("another number of keys", items(|encoder| encoder.session(id(1), &session(1))));
+    refused("number of sessions doesn't", items(|encoder| encoder.key(b"k", record(2, b"v"))));
+    refused("number of keys doesn't", items(|encoder| encoder.session(id(1), &session(1))));
     refused("more sessions", |encoder| encoder.header(&Header { sessions: 3, ..header() }));
     let restoring = Some(crate::apply_state::RestoreState { backup: 1, highest: Revision(1) });
     let restored = ApplyState { restoring, ..header().apply_state };
-    refused("a restore under way", |encoder| encoder.header(&Header { apply_state: restored, ..header() }));
+    refused("unfinished restore", |encoder| encoder.header(&Header { apply_state: restored, ..header() }));
     refused(
         "sessions out of order",
         items(|encoder| {
@@ -79,7 +79,7 @@ fn impossible_items_are_refused_even_with_a_right_digest() {
         }),
     );
     refused(
-        "two sessions of one nonce",
+        "two sessions with the same nonce",
         items(|encoder| {
             encoder.session(id(1), &session(1));
             encoder.session(id(2), &session(1))
@@ -104,7 +104,7 @@ fn impossible_items_are_refused_even_with_a_right_digest() {
     refused("longer than the limit", items(|encoder| encoder.key(b"k", record(2, b"value"))));
     refused("impossible revisions", items(|encoder| encoder.key(b"k", record(21, b""))));
     refused("impossible revisions", items(|encoder| encoder.key(b"k", record(0, b""))));
-    refused("a key was deleted that was never there", items(|encoder| encoder.key_deleted(b"k")));
+    refused("a delete of a key that doesn't exist", items(|encoder| encoder.key_deleted(b"k")));
 }
 
 /// I14: random bytes are refused, without a panic, and without memory for the lengths that they
