@@ -76,7 +76,7 @@ impl Options {
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
     /// A read failed. The file itself may be intact.
-    #[error("can't read {name}: {source}; it is left as it is")]
+    #[error("can't read {name}: {source}")]
     Unread {
         /// The file.
         name: String,
@@ -93,14 +93,14 @@ pub enum CheckpointError {
     },
     /// The directory belongs to the disk engine.
     #[error(
-        "this directory holds a store of the disk engine: nothing was changed; start with --engine disk, or give another --data-dir: the \
-         state is then fetched from a peer"
+        "this directory holds a store of the disk engine. Start with --engine disk, or use an empty \
+         --data-dir to fetch the state from a peer"
     )]
     OtherEngine,
     /// Another learner's directory.
     #[error(
-        "these are the checkpoints of {found}, not of {wanted}: nothing was changed; start {found} with them, or give {wanted} its own \
-         --data-dir"
+        "these are the checkpoints of {found}, not of {wanted}. Start {found} with this directory, or \
+         give {wanted} its own --data-dir"
     )]
     OtherLearner {
         /// The learner that the checkpoints belong to.
@@ -110,14 +110,15 @@ pub enum CheckpointError {
     },
     /// The cluster file has other limits.
     #[error(
-        "the checkpoints in this directory were made under other [limits] than those of the cluster file: nothing was changed; start it with \
-         the cluster file it was formed with, or with an empty directory in another cluster"
+        "the checkpoints in this directory were written with other [limits] than the cluster file has. \
+         Start the learner with the original [limits], or use an empty directory if it is joining another \
+         cluster"
     )]
     OtherLimits,
     /// The file was written by another release.
     #[error(
-        "{name} has format {format}, which this release doesn't read: nothing was changed; start the release that wrote it, or move the \
-         directory away: the state is then fetched from a peer"
+        "{name} has format {format}, which this release can't read. Start the release that wrote it, or \
+         move the directory away to fetch the state from a peer"
     )]
     Format {
         /// The file.
@@ -260,7 +261,7 @@ impl<D: Disk> CheckpointFiles<D> {
         let name = checkpoint_name(file.header.number);
         if let Err(error) = self.disk.rename(TEMPORARY_NAME, &name) {
             self.chain.extend(obsolete);
-            return Err(CheckpointError::io("name a checkpoint")(error));
+            return Err(CheckpointError::io("rename a checkpoint")(error));
         }
         self.disk.sync_directory().map_err(CheckpointError::io("sync the directory"))?;
 

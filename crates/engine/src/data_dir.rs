@@ -66,7 +66,7 @@ pub(crate) fn remove_store(folder: &Path) {
     if let Err(error) = fs::remove_dir_all(folder)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(folder = %folder.display(), %error, "can't remove a store that is obsolete");
+        tracing::warn!(folder = %folder.display(), %error, "can't remove an obsolete store");
     }
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn create_empty<D: Disk>(disk: &mut D, name: &str) -> io::Result<D::F
 /// reports itself.
 pub(crate) fn should_abandon_write(error: &io::Error) -> bool {
     if is_resource_exhausted(error) && !is_full(error) {
-        tracing::warn!(%error, "can't write to its data directory: tries again later");
+        tracing::warn!(%error, "can't write to the data directory; retrying later");
     }
     is_resource_exhausted(error)
 }

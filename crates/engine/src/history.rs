@@ -218,7 +218,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             if from.is_none() || resume.is_none() && FrameHeader::read(&file, offset)?.is_none() {
                 broken.get_or_insert(number);
                 if FrameHeader::has_flipped_bit(&file, offset) {
-                    warn!(file = segment_name(number), "a file of the history is corrupt; check the disk");
+                    warn!(file = segment_name(number), hint = "check the disk", "a history file is corrupt");
                     file_set.unreported.insert(scrub::target_name(number));
                 }
             }
@@ -253,7 +253,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         if let Some(number) = broken.filter(|_| applied > Slot::ZERO) {
             warn!(
                 file = segment_name(number),
-                "drops older revisions, because a page of its history is corrupt, or wasn't saved before a crash; fetches what its peers have of them; no key is lost"
+                "dropping older revisions and fetching them from peers, because a history page is corrupt \
+                 or wasn't saved before a crash; current keys are unaffected"
             );
         }
 
@@ -413,7 +414,8 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
             if file_set.backpressure.on_dropped() {
                 file_set.truncations += 1;
                 warn!(
-                    "its disk is full, or doesn't keep up with its history: forgets older revisions; no key is lost"
+                    "dropping older revisions, because the disk is full or too slow for the history; \
+                     current keys are unaffected"
                 );
             }
         }
@@ -484,14 +486,15 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
                     file_set.is_full = false;
                     warn!(
                         file = segment_name(number),
-                        "a file of the history is damaged: forgets the revisions up to its end; no key is lost"
+                        "dropping the revisions up to the end of a corrupt history file; current keys are \
+                         unaffected"
                     );
                 }
                 Err(HistoryReadError::Forgotten)
             }
             Err(error) => {
                 if !was_failing {
-                    warn!(file = segment_name(number), %error, "can't read its history at the moment: clients try again");
+                    warn!(file = segment_name(number), %error, "can't read a history file; clients will retry");
                 }
                 Err(HistoryReadError::Failed)
             }
@@ -529,7 +532,8 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         let file = format!("{HISTORY_DIR}/{}", index_files::file_name(number));
         warn!(
             file,
-            "a file of the history's index is corrupt, and is rebuilt; nothing is lost; check the disk"
+            hint = "check the disk",
+            "rebuilding a corrupt file of the history index; no data is lost"
         );
         lock(&self.file_set).unreported.insert(file);
     }

@@ -68,13 +68,13 @@ pub(crate) enum FileError {
     #[error("can't be read: {0}")]
     Unreadable(std::io::Error),
     /// The file is truncated: its end mark is missing.
-    #[error("ends at offset {offset}, before its end mark: it was cut")]
+    #[error("is truncated at offset {offset}")]
     Cut {
         /// The offset at which more data was expected.
         offset: u64,
     },
     /// The file is corrupt.
-    #[error("is damaged at offset {offset}: {what}")]
+    #[error("is corrupt at offset {offset}: {what}")]
     Damaged {
         /// Where the corrupt part starts.
         offset: u64,
@@ -82,7 +82,7 @@ pub(crate) enum FileError {
         what: &'static str,
     },
     /// The file was written by another release.
-    #[error("has format {0}, which this release doesn't read")]
+    #[error("has format {0}, which this release can't read")]
     Format(u32),
 }
 
@@ -106,7 +106,7 @@ impl FileHeader {
         }
         let (covered, checksum) = bytes.split_at(HEADER_BYTES - 8);
         if xxh3_64_with_seed(covered, 0).to_le_bytes() != checksum {
-            return Err(damaged("the header's checksum differs"));
+            return Err(damaged("checksum mismatch in the header"));
         }
         let mut rest = &covered[8..];
         let format = rest.get_u32_le();
@@ -300,7 +300,7 @@ impl<F: DiskFile> Reader<F> {
         let mut chunk = vec![0; bytes as usize];
         read(&self.file, self.size, start, &mut chunk)?;
         if checksum(self.header.number, at, &chunk) != stored {
-            return damaged(at, "a checksum differs");
+            return damaged(at, "checksum mismatch");
         }
 
         self.offset = start + bytes;
@@ -311,7 +311,7 @@ impl<F: DiskFile> Reader<F> {
 
         let totals = [self.chunks.to_le_bytes(), at.to_le_bytes()].concat();
         if chunk != totals || self.offset != self.size {
-            return damaged(at, "the end mark doesn't fit the chunks");
+            return damaged(at, "the end marker doesn't match the chunks");
         }
         Ok(None)
     }

@@ -364,7 +364,7 @@ fn read_latest<D: Disk, T: Target>(
 enum LoadError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("isn't usable before offset {offset}: {error}")]
+    #[error("has invalid contents before offset {offset}: {error}")]
     Snapshot { offset: u64, error: SnapshotError },
 }
 
@@ -377,7 +377,7 @@ impl LoadError {
 fn open_file<D: Disk>(disk: &mut D, number: u64) -> Result<Reader<D::File>, FileError> {
     let reader = Reader::open(disk.open(&checkpoint_name(number)).map_err(FileError::Unreadable)?)?;
     if reader.header().number != number {
-        return Err(FileError::Damaged { offset: 0, what: "it has another file's name" });
+        return Err(FileError::Damaged { offset: 0, what: "its header doesn't match its file name" });
     }
     Ok(reader)
 }

@@ -97,8 +97,9 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             if disk_bytes + added_bytes > limit_bytes {
                 warn!(
                     after = %page.head.to.revision,
-                    "its history has reached an eighth of its disk, or the size of the free space: fetches no older \
-                     revisions from its peers; give it a larger disk, and restart it"
+                    hint = "use a larger disk, and restart this learner",
+                    "stopped fetching older revisions from peers, because the history has reached an \
+                     eighth of the disk, or the size of the free space"
                 );
                 return count;
             }

@@ -75,7 +75,7 @@ impl IndexFiles {
         let written = self.remove_before(disk, first).and_then(|()| self.write_new(disk));
         let was_failing = std::mem::replace(&mut lock(&self.0).is_failing, written.is_err());
         if !was_failing && let Err(error) = written {
-            warn!(%error, "can't write the index of its history; reads at old revisions may be slow until it can");
+            warn!(%error, "can't write the history index; reads at old revisions may be slow");
         }
     }
 

@@ -56,7 +56,7 @@ impl Retention {
         self.all.retain(|_, (slot, last_seen_s)| {
             let stays = now_s.saturating_sub(*last_seen_s.get_or_insert(now_s)) < ARCHIVE_TIMEOUT_S;
             if !stays {
-                warn!(%slot, "`synod archive` was silent for a day: keeps no more changes for it");
+                warn!(%slot, "stopped retaining changes for `synod archive`, which hasn't been in contact for a day");
             }
             stays
         });

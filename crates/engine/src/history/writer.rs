@@ -282,8 +282,9 @@ impl FileSet {
                         kept_s = now_s - written_s,
                         wanted_s = min_age_s,
                         bytes = disk_bytes,
-                        "its history has reached an eighth of its disk, or the size of the free space: forgets revisions \
-                         early, so lists and watches may fail as \"compacted\"; give it a larger disk"
+                        hint = "use a larger disk",
+                        "dropping old revisions early, because the history has reached an eighth of the \
+                         disk, or the size of the free space; lists and watches may fail as \"compacted\""
                     );
                 }
             }

@@ -171,7 +171,9 @@ impl BulkLoad {
         let written = Tree::open(&self.folder, self.options, self.limits.key_bytes)?;
         let digest = metadata::read(&written, chunks, |_| Ok(()))?;
         if digest.seal() != self.metadata.seal() || count_records(&written.tables())? != keys {
-            return Err(EngineError::Damaged("the new store has another state".into()));
+            return Err(EngineError::Damaged(
+                "the new store doesn't match the state that was written to it".into(),
+            ));
         }
         Ok(())
     }

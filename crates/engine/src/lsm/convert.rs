@@ -53,8 +53,9 @@ pub enum ConversionError {
     /// The disk has too little free space, or filled up during the conversion. The memory engine
     /// can still be used.
     #[error(
-        "no space to convert the checkpoints for the disk engine, which takes about {} MiB, while {} MiB are free: they are unchanged; free \
-         space in the data directory, or start with --engine memory",
+        "no space to convert the checkpoints for the disk engine: about {} MiB are needed, but {} MiB are \
+         free. The checkpoints are unchanged. Free space in the data directory, or start with --engine \
+         memory",
         .0.needed_bytes.div_ceil(1 << 20),
         .0.free_bytes >> 20
     )]
@@ -131,7 +132,7 @@ pub(super) fn convert(
     }
 
     let total_bytes = checkpoint_files::survey(locked.path()).map_err(unread)?.bytes;
-    tracing::info!(total_bytes, "converts its checkpoints into a store of the disk engine");
+    tracing::info!(total_bytes, "converting the checkpoints to a disk engine store");
     let switched = build_and_switch(locked, learner, number, limits, options);
     discard_conversion(locked.path());
 
@@ -146,7 +147,8 @@ pub(super) fn convert(
         return Err(ConversionError::NoRoom(Room { free_bytes: 0, ..room }));
     }
     let text = format!(
-        "can't convert the checkpoints for the disk engine: {cause}; they are unchanged: start again, or with --engine memory"
+        "can't convert the checkpoints for the disk engine: {cause}. The checkpoints are unchanged. Try \
+         again, or start with --engine memory"
     );
     Err(ClassifiedError::new(ErrorClass::of_write(&cause), text).into())
 }
@@ -166,7 +168,7 @@ fn build_and_switch(
     for QuarantinedFile { name, why, .. } in &report.flaws {
         let renamed = format!("{QUARANTINE_PREFIX}{name}");
         locked.rename(name, &renamed).map_err(CheckpointError::io(format!("set {name} aside")))?;
-        tracing::warn!(file = %name, %renamed, %why, "set an unusable checkpoint aside; what is missing is learned again");
+        tracing::warn!(file = %name, %renamed, %why, "set an unusable checkpoint aside; the missing changes will be fetched from other members");
     }
 
     let Some((_, cluster)) = report.owner else { return Ok(None) };
@@ -175,11 +177,15 @@ fn build_and_switch(
     }
 
     let owner = OwnerFile { learner, cluster, number, format };
-    write_owner(locked, owner).map_err(EngineError::io("write the owner of", &folder))?;
+    write_owner(locked, owner).map_err(EngineError::io("write the owner file of", &folder))?;
     locked
         .rename(CONVERSION_DIR, &format!("{STORE_PREFIX}{number}"))
         .map_err(EngineError::io("rename", &folder))?;
-    tracing::info!(slot = report.applied.0, keys = report.keys, "converted its checkpoints");
+    tracing::info!(
+        slot = report.applied.0,
+        keys = report.keys,
+        "converted the checkpoints to a disk engine store"
+    );
     Ok(Some(owner))
 }
 
@@ -196,8 +202,8 @@ pub(super) fn remove_checkpoints(
     {
         return Err(ClassifiedError::new(
             ErrorClass::Wrong,
-            "this directory holds a store, and checkpoints with a state that the store lacks: both are unchanged; move either store-* or \
-             checkpoint-* away",
+            "this directory holds both a disk engine store and checkpoints with data that the store \
+             lacks. Move either store-* or checkpoint-* away",
         ));
     }
 
@@ -212,7 +218,10 @@ pub(super) fn remove_checkpoints(
         locked.sync_directory()
     };
     remove().map_err(|error| {
-        let text = format!("can't remove the converted checkpoints: {error}; the store has their state");
+        let text = format!(
+            "can't remove the checkpoints after converting them: {error}. Their data is safe in the new \
+             store"
+        );
         ClassifiedError::new(ErrorClass::of_write(&error), text)
     })
 }
@@ -268,7 +277,7 @@ fn build<D: Disk>(
     let (machine, report) = read.expect("only a failure of the store stops the reading");
 
     let format = StoreFormat::of(machine.cluster_version());
-    tracing::info!(keys = report.keys, "has read its checkpoints, and verifies the new store");
+    tracing::info!(keys = report.keys, "finished reading the checkpoints; verifying the new store");
     load.finish(report.keys)?;
     Ok(Built { report, format })
 }
@@ -318,7 +327,7 @@ impl Target for IntoStore {
         let logged = self.read_bytes / PROGRESS_BYTES;
         self.read_bytes += chunk.len() as u64;
         if self.read_bytes / PROGRESS_BYTES > logged {
-            tracing::info!(read_bytes = self.read_bytes, "goes on converting its checkpoints");
+            tracing::info!(read_bytes = self.read_bytes, "still converting the checkpoints");
         }
         Ok(if self.load.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     }

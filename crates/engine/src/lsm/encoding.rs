@@ -70,7 +70,7 @@ impl CheckpointHeader {
     }
 
     pub(super) fn read(bytes: &[u8]) -> Result<CheckpointHeader, EngineError> {
-        let damaged = || EngineError::Damaged("the header of its checkpoint is damaged".to_string());
+        let damaged = || EngineError::Damaged("its checkpoint header is invalid".to_string());
         let (mut content, checksum) = bytes.split_last_chunk::<8>().ok_or_else(damaged)?;
         if content.len() != HEADER_BYTES - 8 || xxh3_64(content).to_le_bytes() != *checksum {
             return Err(damaged());
@@ -100,7 +100,7 @@ pub(super) fn decode(key: &[u8], bytes: &[u8]) -> Result<Record, EngineError> {
 
 /// Like [`decode`], without a copy.
 pub(super) fn borrow<'a>(key: &[u8], bytes: &'a [u8]) -> Result<RecordRef<'a>, EngineError> {
-    read(key, bytes).ok_or_else(|| EngineError::Damaged("the checksum of a record differs".into()))
+    read(key, bytes).ok_or_else(|| EngineError::Damaged("checksum mismatch in a record".into()))
 }
 
 /// The user's value within an entry of the tree, without verifying the checksum. It is empty if the

@@ -24,12 +24,12 @@ pub(super) fn retry_read<T>(read: impl FnMut() -> Result<T, EngineError>) -> Res
 pub enum EngineError {
     /// The tree failed: an I/O error, no space, or files it can't read.
     #[error(
-        "the store on disk failed: {0:?}; what the cluster acknowledged is safe with the other learners and the acceptors. If the store \
-         is damaged, start again: the state is fetched from a peer"
+        "the store on disk failed: {0:?}. Acknowledged writes are safe on the other learners and the \
+         acceptors. If the store is corrupt, restart this learner to fetch the state from a peer"
     )]
     Tree(#[from] lsm_tree::Error),
     /// A file can't be read or synced.
-    #[error("can't {what} {}: {source}; what the cluster acknowledged is safe with the other learners and the acceptors", path.display())]
+    #[error("can't {what} {}: {source}. Acknowledged writes are safe on the other learners and the acceptors", path.display())]
     Io {
         /// What failed.
         what: &'static str,
@@ -40,27 +40,29 @@ pub enum EngineError {
     },
     /// Corruption: the bytes read are not the bytes written.
     #[error(
-        "the store on disk is damaged: {0}; nothing was served from it. Start again: the state is fetched from a peer"
+        "the store on disk is corrupt: {0}. No corrupt data was served. Restart this learner to fetch the \
+         state from a peer"
     )]
     Damaged(String),
     /// A write failed so late that it may have succeeded.
-    #[error("a write failed halfway: {0}; start again: the store opens with it or without it")]
+    #[error("a write to the store failed, and may or may not have taken effect: {0}. Restart this learner")]
     Halfway(Box<EngineError>),
     /// Too many tables wait to be merged, because the disk is full.
-    #[error("{runs} tables wait to be merged; free space in the data directory")]
+    #[error("{runs} tables are waiting to be merged. Free space in the data directory")]
     Uncompacted {
         /// The number of level-0 runs.
         runs: usize,
     },
     /// The metadata chunks in the tree are not a valid snapshot.
     #[error(
-        "the store on disk can't be used: {0}; keep its directory, and once `synod status` says that another learner serves, start \
-         with a new one: the state is fetched from there"
+        "the store on disk can't be used: {0}. Keep its directory. Once `synod status` shows that another \
+         learner is serving, start this learner with an empty directory to fetch the state from there"
     )]
     Image(#[from] SnapshotError),
     /// The limit for keys is higher than the engine's, and than any cluster file allows.
     #[error(
-        "[limits] key_bytes = {key_bytes} is more than the disk engine holds ({most} bytes): let this learner use the memory engine"
+        "[limits] key_bytes = {key_bytes} exceeds the disk engine's maximum of {most} bytes. Start this \
+         learner with --engine memory"
     )]
     KeysTooLong {
         /// The limit.
@@ -93,7 +95,7 @@ impl EngineError {
     /// Why a read has failed, without the advice for a process that stops.
     pub(super) fn cause(&self) -> String {
         match self.io_error() {
-            Some(error) => format!("a table is corrupt, or its disk fails ({error})"),
+            Some(error) => format!("a table is corrupt, or the disk is failing ({error})"),
             None => "a table is corrupt".into(),
         }
     }

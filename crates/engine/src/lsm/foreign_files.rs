@@ -51,7 +51,7 @@ fn rename(folder: &Path, new_name: impl Fn(&[u8], bool) -> Option<Vec<u8>>) -> R
         match fs::rename(entry.path(), folder.join(OsStr::from_bytes(&name))) {
             // The other program has removed the file meanwhile.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            renamed => renamed.map_err(EngineError::io("pass over the foreign file", entry.path()))?,
+            renamed => renamed.map_err(EngineError::io("rename the unrelated file", entry.path()))?,
         }
     }
     Ok(())

@@ -37,7 +37,7 @@ pub(super) fn encode(RecordRef { stamp, value }: RecordRef<'_>) -> Vec<u8> {
 /// value borrows from `zeros`, which grows as needed.
 pub(super) fn decode<'a>(mut bytes: &[u8], zeros: &'a mut Vec<u8>) -> Result<RecordRef<'a>, EngineError> {
     if bytes.len() != ENTRY_BYTES {
-        return Err(EngineError::Damaged("an entry of the key index is damaged".into()));
+        return Err(EngineError::Damaged("an entry of the key index is invalid".into()));
     }
     let [created, modified, version] = std::array::from_fn(|_| bytes.get_u64_le());
     let length = bytes.get_u32_le() as usize;

@@ -70,7 +70,7 @@ pub(super) fn encode_current(number: u64, checksum: u128) -> Vec<u8> {
 pub(super) fn read(folder: &Path) -> Result<Option<Manifest>, EngineError> {
     let Some((number, checksum)) = read_current(folder)? else {
         return match std::fs::read_dir(folder.join(TABLES)).map(|mut entries| entries.next()) {
-            Ok(Some(_)) => Err(damaged("it has tables, and `current` is missing")),
+            Ok(Some(_)) => Err(damaged("it has tables, but the file `current` is missing")),
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(EngineError::io("list", folder.join(TABLES))(error))
             }
@@ -80,7 +80,7 @@ pub(super) fn read(folder: &Path) -> Result<Option<Manifest>, EngineError> {
     let name = format!("v{number}");
     let bytes = std::fs::read(folder.join(&name)).map_err(EngineError::io("read", folder.join(&name)))?;
     if xxh3_128(&bytes) != checksum {
-        return Err(damaged(format!("the checksum of manifest {name} differs")));
+        return Err(damaged(format!("checksum mismatch in manifest {name}")));
     }
     let unread = || damaged(format!("manifest {name} has an unknown format"));
     let contents = contents(bytes.len() as u64, |at, most| {
@@ -165,7 +165,7 @@ pub(super) fn check_tables(folder: &Path, manifest: &Manifest) -> Result<(), Eng
         });
         read.map_err(EngineError::io("read", &path))?;
         if found.is_none() {
-            return Err(damaged(format!("the end of table {id} is damaged")));
+            return Err(damaged(format!("the end of table {id} is invalid")));
         }
     }
     Ok(())

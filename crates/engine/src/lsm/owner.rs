@@ -108,8 +108,8 @@ pub fn find_owner(directory: &Path) -> Result<Option<OwnerFile>, ClassifiedError
     let bytes = fs::read(&path).map_err(failed("read", &path))?;
     OwnerFile::read(&String::from_utf8_lossy(&bytes)).map(Some).ok_or_else(|| {
         let text = format!(
-            "{} is damaged or of a newer release, so the owner of this store is unknown: nothing was changed; move the directory away and start again: the \
-             state is fetched from a peer",
+            "{} is corrupt or from a newer release, so the owner of this store is unknown. Move the \
+             directory away, and restart this learner to fetch the state from a peer",
             path.display()
         );
         ClassifiedError::new(ErrorClass::Damaged, text)

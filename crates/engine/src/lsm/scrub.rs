@@ -172,7 +172,11 @@ impl Store {
     fn save_corrupt_tables(&self) {
         let list: String = self.tree.tables().corrupt_ids().iter().map(|id| format!("{id}\n")).collect();
         if let Err(error) = replace_file(self.tree.folder(), CORRUPT_TABLES, list.as_bytes()) {
-            tracing::warn!(%error, "can't write the file {CORRUPT_TABLES}; after a restart, the first scrub updates it");
+            tracing::warn!(
+                %error,
+                file = CORRUPT_TABLES,
+                "can't save the list of corrupt tables; the first scrub after a restart will update it"
+            );
         }
     }
 }

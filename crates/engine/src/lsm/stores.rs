@@ -105,10 +105,11 @@ pub fn open_or_convert(
         return Err(ClassifiedError::new(
             ErrorClass::Wrong,
             format!(
-                "{} is the store of {found}, not of {learner}: nothing was changed; give {learner} its own --data-dir",
+                "{} is the store of {found}, not of {learner}. Give {learner} its own --data-dir",
                 directory.display()
             ),
-        ).into());
+        )
+        .into());
     }
 
     let numbers = numbers(directory)?;
@@ -254,7 +255,7 @@ impl LsmCheckpointWriter {
             Ok(renamed) => {
                 tracing::warn!(renamed = %renamed.display(), "set the corrupt store aside; it is no longer needed, and you can delete it")
             }
-            Err(error) => tracing::warn!(%error, "can't set the replaced store aside, so it is removed"),
+            Err(error) => tracing::warn!(%error, "can't set the replaced store aside; deleting it instead"),
         }
     }
 
@@ -311,9 +312,10 @@ impl CheckpointWriter for LsmCheckpointWriter {
             Err(error) => {
                 // A merge may have failed first, in which case its error is the real cause.
                 let cause = ignore_disk_full(self.merger.finish()).err();
-                return Err(
-                    cause.map_or_else(|| error.to_string(), |cause| format!("{error}. Its merge: {cause}"))
-                );
+                return Err(cause.map_or_else(
+                    || error.to_string(),
+                    |cause| format!("{error}. A background merge also failed: {cause}"),
+                ));
             }
             Ok(()) => {}
         }
@@ -338,7 +340,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
         let (slot, owner) = self.pending_owner.take().expect("steps are done while a checkpoint isn't over");
         match write_owner(&mut self.directory, owner) {
             Err(error) if should_abandon_write(&error) => return Ok(CheckpointStep::Over(None)),
-            written => written.map_err(failed("write the owner of", self.directory.path()))?,
+            written => written.map_err(failed("write the owner file of", self.directory.path()))?,
         }
 
         let replaced = self.owner.replace(owner).filter(|older| older.number != owner.number);

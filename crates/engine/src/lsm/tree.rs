@@ -155,7 +155,10 @@ impl Tree {
     /// Opens the tree in `folder`, or creates it. Everything in it is synced when this returns.
     pub(super) fn open(folder: &Path, options: Options, max_key_bytes: u64) -> Result<Tree, EngineError> {
         if let Ok(text) = std::fs::read_to_string(folder.join(CORRUPTION_MARKER)) {
-            return Err(EngineError::Damaged(format!("this was found while it was in use: {}", text.trim())));
+            return Err(EngineError::Damaged(format!(
+                "this was detected during an earlier run: {}",
+                text.trim()
+            )));
         }
 
         let manifest = manifest::read(folder)?;
@@ -570,7 +573,9 @@ impl Tree {
                 tracing::warn!(
                     dead_bytes = space.dead_bytes,
                     needed_bytes,
-                    "can't give back the space of old records without room for a copy of the others; free space in the data directory"
+                    hint = "free space in the data directory",
+                    "can't reclaim the space of old records, because there isn't enough free space to \
+                     copy the live ones"
                 );
             }
             rewrites.has_warned = true;
@@ -693,7 +698,10 @@ impl Tree {
         let error = error.into();
         self.mark_if_corrupt(&error);
         assert!(!is_corruption(&error), "{error}");
-        let text = format!("{}: is the disk mounted? {error}", self.folder().display());
+        let text = format!(
+            "can't access the store in {} (check that its disk is mounted): {error}",
+            self.folder().display()
+        );
         std::panic::panic_any(ClassifiedError::new(ErrorClass::Restart, text))
     }
 
@@ -751,7 +759,7 @@ pub fn verify(folder: &Path) -> VerifyReport {
         match manifest::verify_table(folder, table) {
             Ok((bytes, true)) => verified.files.push((name, bytes)),
             Ok((bytes, false)) => {
-                verified.flaws.push((name, format!("is damaged: the checksum of its {bytes} bytes differs")));
+                verified.flaws.push((name, format!("is corrupt: checksum mismatch in its {bytes} bytes")));
             }
             Err(error) => {
                 let list = if is_missing(&error) { &mut verified.flaws } else { &mut verified.unread };

@@ -100,7 +100,7 @@ impl WriteLock {
 
     /// Returns an error if an earlier change has failed fatally.
     pub(super) fn check(&self) -> io::Result<()> {
-        if self.state().has_failed { Err(io::Error::other("an earlier write has failed")) } else { Ok(()) }
+        if self.state().has_failed { Err(io::Error::other("an earlier write failed")) } else { Ok(()) }
     }
 
     /// Called before a merge writes a record of `bytes`. If a batch is waiting and its turn has
