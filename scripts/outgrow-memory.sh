@@ -73,5 +73,5 @@ done
 within_a_minute "$synod" status --check
 for pid in "${servers[@]}" "$watcher"; do kill -0 "$pid" || fail "a process has died"; done
 
-grep -hE 'moves to the disk engine|learns from this slot on.*disk' "$dir"/server*.log | sort
+grep -hE 'switching to the disk engine,|started applying the log.*disk' "$dir"/server*.log | sort
 echo "$count servers with $mebibytes MiB each hold $megabytes MB: no process has died, and no call has failed; the logs are in $dir"

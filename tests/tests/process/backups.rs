@@ -220,7 +220,7 @@ async fn a_backup_goes_on_with_another_learner() {
     let backup = tokio::task::spawn_blocking(move || synod.output().unwrap());
     let source_learner = daemons
         .wait_for("a learner to give a snapshot", async |daemons| {
-            let gives = |id: &&LearnerId| daemons.log(**id).contains("keeps a snapshot");
+            let gives = |id: &&LearnerId| daemons.log(**id).contains("created a snapshot");
             daemons.cluster.learners.keys().find(gives).copied()
         })
         .await;

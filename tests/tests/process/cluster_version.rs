@@ -272,7 +272,7 @@ async fn s7_of_two_learners_that_differ_neither_serves_until_the_operator_decide
     daemons.wait_for("l1 has applied the log", async |daemons| has_replayed(daemons).then_some(())).await;
     expect(&daemons, &["admin", "divergence", "--trust", "l1"], 0, &[]);
     let (_, log) = daemons.ended(L2).await;
-    assert!(log.contains("declared the state of l1 right"), "{log}");
+    assert!(log.contains("declared the state of l1 correct"), "{log}");
     expect(&daemons, &["get", "second"], 0, &["2"]);
     daemons.start(L2);
     let (code, log) = daemons.ended(L2).await;

@@ -249,7 +249,7 @@ async fn a_hangup_ends_no_daemon() {
         synod_tests::signal(pid, Signal::HUP);
         daemons
             .wait_for("it to say that it goes on", async |daemons| {
-                daemons.log(node).contains("ignores SIGHUP").then_some(())
+                daemons.log(node).contains("ignoring SIGHUP").then_some(())
             })
             .await;
         assert!(daemons.status(node).await.is_some(), "{node} is gone");

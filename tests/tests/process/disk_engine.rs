@@ -8,7 +8,7 @@ use synod_tests::Daemons;
 use super::learners::{L3, flip, formed, put, verify, wait_for_floor, wait_until_level, wait_until_synced};
 
 const DISK: &[&str] = &["--engine", "disk"];
-const INSTALLED: &str = "installed a peer's state";
+const INSTALLED: &str = "installed a peer's snapshot";
 
 /// A cluster whose l3 keeps its state on disk.
 async fn on_disk(name: &str) -> Daemons {
@@ -43,7 +43,7 @@ async fn i12_a_damaged_store_on_disk_is_set_aside_and_the_state_fetched_from_a_p
     let store = largest_table(&daemons, L3);
     flip(&store.parent().unwrap().with_file_name("current"));
     let (code, text) = verify(&daemons, L3);
-    assert!(code == Some(1) && text.contains("damaged"), "{text}");
+    assert!(code == Some(1) && text.contains("corrupt"), "{text}");
     daemons.start_with(L3, DISK);
     wait_until_level(&daemons, L3).await;
     let log = log_after_install(&daemons, L3).await;
@@ -65,18 +65,18 @@ async fn i12_damage_met_while_running_ends_a_learner_once() {
     daemons.stop(L3).await;
     flip(&largest_table(&daemons, L3));
     let (code, text) = verify(&daemons, L3);
-    assert!(code == Some(1) && text.contains("is damaged"), "{text}");
+    assert!(code == Some(1) && text.contains("is corrupt"), "{text}");
     daemons.start_with(L3, DISK);
     // A put reads the old value, so l3 meets the damage; l1 answers.
     put(&daemons, 2, 200).await;
     let (code, log) = daemons.ended(L3).await;
-    assert!(code != Some(0) && log.contains("the state is fetched from a peer"), "{code:?}: {log}");
+    assert!(code != Some(0) && log.contains("fetch the state from a peer"), "{code:?}: {log}");
     assert!(!log.contains("key-") && !log.contains("value-"), "a panic shows no data: {log}");
     daemons.start(LearnerId(2));
     daemons.start_with(L3, DISK);
     wait_until_level(&daemons, L3).await;
     let log = daemons.log(L3);
-    assert!(log.contains("this was found while it was in use"), "{log}");
+    assert!(log.contains("this was detected during an earlier run"), "{log}");
     let client = put(&daemons, 3, 1).await;
     assert_eq!(client.get("key-7").await.unwrap().value.as_deref(), Some(&b"value-2"[..]));
     wait_until_level(&daemons, LearnerId(2)).await;

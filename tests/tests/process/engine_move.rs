@@ -29,7 +29,7 @@ async fn under_an_rlimit_a_learner_moves_without_a_restart_unless_its_engine_is_
         client.put(format!("big/{number}"), vec![7; 1_000_000]).await.unwrap();
         assert_eq!(get(&daemons, free, "/livez").await.0, 200);
     }
-    for step in ["converts its checkpoints", "verifies the new store"] {
+    for step in ["converting the checkpoints to", "verifying the new store"] {
         daemons
             .wait_for(step, async |daemons: &Daemons| daemons.log(free).contains(step).then_some(()))
             .await;
@@ -41,5 +41,5 @@ async fn under_an_rlimit_a_learner_moves_without_a_restart_unless_its_engine_is_
 
     daemons.stop(free).await;
     daemons.stop(named).await;
-    says(&daemons.log(named), &["--engine memory", "restart it without that"]);
+    says(&daemons.log(named), &["--engine memory", "Restart it without that"]);
 }

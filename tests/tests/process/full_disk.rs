@@ -283,8 +283,7 @@ async fn a_learner_without_room_to_move_says_so_and_moves_once_there_is() {
     for number in 0..100 {
         client.put(format!("k{number}"), vec![1; VALUE_BYTES]).await.unwrap();
     }
-    let warns =
-        async |daemons: &Daemons| daemons.log(L2).contains("a move to the disk engine needs").then_some(());
+    let warns = async |daemons: &Daemons| daemons.log(L2).contains("to the disk engine needs").then_some(());
     daemons.wait_for("the warning", warns).await;
     assert_eq!(daemons.wait_for("l2 to answer", l2).await.engine, "memory");
 

@@ -44,7 +44,7 @@ async fn a_stopped_learner_goes_on_from_its_last_checkpoint() {
     wait_until_level(&daemons, L3).await;
     let log = daemons.log(L3);
     // By then, the end of the session may have been applied.
-    let started = log.rsplit_once("learns from this slot on").unwrap().1.split_once("next=").unwrap().1;
+    let started = log.rsplit_once("started applying the log").unwrap().1.split_once("next=").unwrap().1;
     let started: u64 = started.split_once(' ').unwrap().0.parse().unwrap();
     assert!(
         started > before.applied.0,
@@ -69,12 +69,12 @@ async fn s7_a_damaged_store_is_found_and_the_state_fetched_from_a_peer() {
     });
     let damaged: Vec<_> = damaged.collect();
     let (code, text) = verify(&daemons, L3);
-    assert!(code == Some(1) && text.contains("is damaged at offset"), "{text}");
+    assert!(code == Some(1) && text.contains("is corrupt at offset"), "{text}");
     daemons.start(L3);
     wait_until_level(&daemons, L3).await;
     let log = daemons.log(L3);
     assert!(
-        log.contains("set an unusable checkpoint aside") && log.contains("installed a peer's state"),
+        log.contains("set an unusable checkpoint aside") && log.contains("installed a peer's snapshot"),
         "{log}"
     );
     for (path, content) in damaged {

@@ -206,7 +206,7 @@ async fn a_process_that_still_loads_lives_and_asks_for_time_and_keeps_its_caller
     let probes = async {
         assert_eq!(get(&daemons, p1, "/livez").await.0, 200);
         let (code, text) = get(&daemons, p1, "/readyz").await;
-        assert!(code == 503 && text.contains("loads its data"), "{code} {text}");
+        assert!(code == 503 && text.contains("loading its data"), "{code} {text}");
         writeln!(slow.stdin.as_ref().unwrap()).unwrap();
     };
     tokio::join!(synod::rpc::status(&daemons.cluster, p1, DEADLINE), probes).0.unwrap();

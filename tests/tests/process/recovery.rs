@@ -224,7 +224,10 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     fs::remove_file(&open).unwrap();
     fs::write(open.with_extension("changes"), [&changes[..], b"damage"].concat()).unwrap();
     let damaged = synod(&daemons, "admin recover first --save damaged.backup", 0).await;
-    says(&damaged, &["the backup is cut", "is corrupt at byte", &format!("everything up to revision {archived} ")]);
+    says(
+        &damaged,
+        &["the backup is truncated", "is corrupt at byte", &format!("everything up to revision {archived} ")],
+    );
 }
 
 #[tokio::test]

@@ -23,13 +23,13 @@ fn the_engine_on_disk_goes_on_and_takes_a_snapshot_like_the_other() {
         daemons.start(L3);
         let fetched = wait_until_level(&daemons, L3).await;
         assert_eq!((fetched.engine.as_str(), fetched.keys), ("disk", 60));
-        assert!(daemons.log(L3).contains("installed a peer's state"), "{}", daemons.log(L3));
+        assert!(daemons.log(L3).contains("installed a peer's snapshot"), "{}", daemons.log(L3));
         wait_until_synced(&daemons, L3, 20).await;
         daemons.stop(L3).await;
         daemons.start(L3);
         put(&daemons, 2, 10).await;
         wait_until_level(&daemons, L3).await;
-        let installed = daemons.log(L3).matches("installed a peer's state").count();
+        let installed = daemons.log(L3).matches("installed a peer's snapshot").count();
         assert_eq!(installed, 1, "its own state was enough the second time");
     });
 }
@@ -70,7 +70,7 @@ fn d14_lists_and_a_new_learner_get_past_deleted_keys() {
         wait_for_floor(&daemons, 10).await;
         daemons.start(l2);
         assert_eq!(wait_until_level(&daemons, l2).await.keys, 2);
-        assert!(daemons.log(l2).contains("installed a peer's state"));
+        assert!(daemons.log(l2).contains("installed a peer's snapshot"));
     });
 }
 

@@ -78,7 +78,7 @@ fn calls_watches_locks_and_the_history_outlive_the_move_of_the_only_learner() {
         }
 
         assert_eq!(engines(&daemons).await, ["disk"]);
-        assert!(!daemons.log(L1).contains("serves nobody"), "it serves while it converts");
+        assert!(!daemons.log(L1).contains("not serving clients until"), "it serves while it converts");
         sleep(Duration::from_secs(10)).await;
         assert!(!lock.is_lost());
         assert_eq!(client.list(KeyRange::prefix("big/")).at(first.next()).count().await.unwrap(), 1);
@@ -122,8 +122,8 @@ fn a_snapshot_that_is_too_large_for_memory_is_fetched_to_disk() {
         daemons.start(L3);
         assert_eq!(wait_until_level(&daemons, L3).await.keys, 60);
         let log = daemons.log(L3);
-        let (before, _) = log.split_once("installed a peer's state").unwrap();
-        assert!(before.contains("moves to the disk engine"), "the whole snapshot was in memory:\n{log}");
+        let (before, _) = log.split_once("installed a peer's snapshot").unwrap();
+        assert!(before.contains("switching to the disk engine,"), "the whole snapshot was in memory:\n{log}");
     });
 }
 
@@ -142,7 +142,7 @@ fn below_version_6_a_learner_warns_and_moves_only_if_it_cannot_go_on() {
                 &status,
                 &["memory     l1 uses", "of 16 MiB", "warning    l1: its keys are outgrowing"],
             );
-            synod_tests::says(&daemons.log(L1), &["run `synod admin upgrade`"]);
+            synod_tests::says(&daemons.log(L1), &["Run `synod admin upgrade`"]);
 
             if is_restarted {
                 daemons.stop(L1).await;

@@ -296,7 +296,7 @@ fn an_import_refuses_a_gateway_of_its_own_cluster() {
         site.etcd = Gateway::start(&site.to).await;
         let Running(_stop, import) = site.import("", true);
         let error = import.await.unwrap().unwrap_err().to_string();
-        assert!(error.contains("a gateway of this very cluster"), "{error}");
+        assert!(error.contains("a gateway of the destination cluster"), "{error}");
     });
 }
 
@@ -326,7 +326,7 @@ fn a_value_above_the_limit_stops_an_import_until_it_is_changed() {
         site.wait_for("a").await;
         site.old.put("large", vec![0; 1_025]).await.unwrap();
         let error = import.await.unwrap().unwrap_err().to_string();
-        assert!(error.contains("Synod can't take large"), "{error}");
+        assert!(error.contains("can't import large"), "{error}");
         site.old.put("large", "small").await.unwrap();
         let import = site.import("", true);
         site.wait_for("large").await;

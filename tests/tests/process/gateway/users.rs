@@ -138,7 +138,7 @@ async fn a7_a_login_counts_at_every_gateway_and_shows_nowhere() {
         assert_eq!(get(&forged, "other").await["code"], 16, "somebody else's name with the same seal");
     }
     let logs: String = daemons.nodes().into_iter().map(|node| daemons.log(node)).collect();
-    assert!(logs.contains("changed who may do what"), "{logs}");
+    assert!(logs.contains("changed users, roles or authentication"), "{logs}");
     for secret in SECRETS.into_iter().chain([token]) {
         assert!(!logs.contains(secret), "{secret:?} is in a log");
     }

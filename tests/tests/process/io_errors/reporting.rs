@@ -57,7 +57,10 @@ async fn a_read_only_disk_is_reported_and_waited_for() {
     let is_reported =
         async |daemons: &Daemons| status(daemons).contains("its disk is read-only").then_some(());
     daemons.wait_for("status to show it", is_reported).await;
-    assert_eq!(get(&daemons, A1, "/readyz").await, (503, "a1 can't open its data directory: its disk is read-only\n".into()));
+    assert_eq!(
+        get(&daemons, A1, "/readyz").await,
+        (503, "a1 can't open its data directory: its disk is read-only\n".into())
+    );
     daemons.stop(A1).await;
 }
 
@@ -76,7 +79,7 @@ async fn status_shows_why_a_learner_is_stalled() {
         // The client's learner may be the one that stalls, and then the outcome is unknown.
         let _outcome = client.put(format!("large-{number}"), vec![b'x'; 1 << 20]).await;
     }
-    let line = "stalled    l1: too much of the state is in no checkpoint\n";
+    let line = "stalled    l1: too many changes are waiting for a checkpoint\n";
     daemons.wait_for("the stall", async |daemons| status(daemons).contains(line).then_some(())).await;
 }
 
@@ -124,7 +127,8 @@ async fn a_failed_read_of_a_table_is_tried_again() {
     client.get("key-0").await.unwrap();
     switch.set(true);
     let passes = async {
-        let again = async |daemons: &Daemons| daemons.log(L1).matches("a disk operation failed").nth(1).map(drop);
+        let again =
+            async |daemons: &Daemons| daemons.log(L1).matches("a disk operation failed").nth(1).map(drop);
         daemons.wait_for("a read to fail", again).await;
         switch.set(false);
     };

@@ -276,9 +276,11 @@ fn peer_names(scene: &Scene) {
 fn dialing_certificates(scene: &Scene) {
     scene.issue("host", "ca", "/CN=peer", &format!("{HOST} extendedKeyUsage=serverAuth"));
     let own = format!("{PEER_FILES} --peer-client-cert-file caller.crt --peer-client-key-file caller.key");
-    for (flags, extensions, words) in
-        [(PEER_FILES, LEAF, "lacks clientAuth"), (&own, CA, "CA:TRUE"), (&own, LEAF, "can't tell it from a client's")]
-    {
+    for (flags, extensions, words) in [
+        (PEER_FILES, LEAF, "lacks clientAuth"),
+        (&own, CA, "CA:TRUE"),
+        (&own, LEAF, "can't tell it from a client's"),
+    ] {
         scene.issue("caller", "ca", "/CN=peer", extensions);
         let said = refusal(scene, &format!("--initial-cluster refused=https://@5,b=https://@6 {flags}"));
         assert!(said.contains(words), "{said}");
@@ -384,7 +386,8 @@ fn logs(scene: &Scene) {
     assert!(log("").contains("INFO"));
     let few = log("--log-level warn --log-format json");
     assert!(
-        !few.contains("INFO") && few.contains(r#""level":"WARN","message":"ignoring the unsupported flag --enable-v2"#),
+        !few.contains("INFO")
+            && few.contains(r#""level":"WARN","message":"ignoring the unsupported flag --enable-v2"#),
         "{few}"
     );
     assert!(
@@ -409,7 +412,7 @@ fn logs(scene: &Scene) {
     for (level, words) in [
         ("INFO", "ready to serve"),
         ("WARN", "denied Range"),
-        ("WARN", "a login failed"),
+        ("WARN", "because of a wrong password"),
         ("WARN", "refused a connection"),
         ("ERROR", "cannot listen"),
     ] {

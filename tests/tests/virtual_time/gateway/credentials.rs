@@ -299,7 +299,7 @@ fn a7_no_route_serves_a_caller_without_a_login_or_with_a_removed_users_certifica
                     "user name is empty",
                     "permission denied",
                     "members are gateways",
-                    "no etcd to downgrade",
+                    "support etcd's Downgrade",
                 ];
                 assert!(
                     reasons.iter().any(|reason| answer.contains(reason)),

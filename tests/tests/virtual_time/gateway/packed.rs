@@ -26,7 +26,7 @@ fn a8_a_packed_request_is_refused_while_it_is_unpacked() {
         // A damaged request has a wrong checksum, which is found only if all of it is unpacked.
         for (token, bytes, is_damaged, expected) in [
             (&root, 60_000, false, ""),
-            (&root, 60_000, true, "no gzip"),
+            (&root, 60_000, true, "not valid gzip"),
             (&nobody, 120_000, true, "user name is empty"),
             (&root, 600_000, true, "too many requests"),
         ] {

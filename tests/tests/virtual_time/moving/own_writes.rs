@@ -213,7 +213,7 @@ fn a_resumed_import_knows_a_rebuilt_etcd_a_moved_holder_and_writes_over_later_co
             let ended = timeout(40 * SECOND, prepare(&site, "", true).await.run()).await;
             assert_eq!(revision(&site.new).await, before, "case {case}: it changes Synod");
             let error = ended.expect("the import goes on").unwrap_err().to_string();
-            assert!(error.contains("the copy would delete"), "case {case}: {error}");
+            assert!(error.contains("the import would delete"), "case {case}: {error}");
         }
     });
 }

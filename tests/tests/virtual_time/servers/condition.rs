@@ -69,16 +69,19 @@ fn a_member_that_no_leader_reaches_is_alive_but_not_healthy() {
         };
         for path in ["/health", "/readyz"] {
             let (code, text) = page(&member.address(), path).await;
-            assert!(code == 503 && text.contains("hears no leader"), "it is healthy without a vote: {text}");
+            assert!(
+                code == 503 && text.contains("no contact with a leader"),
+                "it is healthy without a vote: {text}"
+            );
         }
-        assert!(status(member).await["errors"].to_string().contains("hears no leader"));
+        assert!(status(member).await["errors"].to_string().contains("no contact with a leader"));
         assert!(
             page(&member.address(), "/metrics")
                 .await
                 .1
                 .contains(&format!("synod_healthy{{node=\"a{}\"}} 0", &member.name[1..]))
         );
-        assert!(defects(leader).await.contains("hears no leader"));
+        assert!(defects(leader).await.contains("no contact with a leader"));
         for path in ["/livez", "/health?serializable=true"] {
             assert_eq!(page(&member.address(), path).await.0, 200);
         }

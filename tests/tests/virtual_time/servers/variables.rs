@@ -43,7 +43,7 @@ fn invalid_scrub_variables_are_ignored_with_a_warning_and_empty_ones_without() {
         found(&all, "").await;
 
         let log = member.log();
-        says(&log, &["ignores SYNOD_SCRUB_BYTES_PER_S", "65536 or more"]);
+        says(&log, &["ignoring SYNOD_SCRUB_BYTES_PER_S", "65536 or more"]);
         assert!(!log.contains("SYNOD_SCRUB_INTERVAL_S"), "an empty variable is named");
     });
 }

@@ -86,7 +86,7 @@ fn i12_a_sole_server_repairs_its_journal_before_it_stops() {
         let mut fleet = marked_fleet(Layout::Etcd, 1).await;
         corrupt(&fleet, 0);
         fleet.etcd(1).terminate().await;
-        assert!(fleet.etcd(1).log().contains("the stop waits for its repair"));
+        assert!(fleet.etcd(1).log().contains("delaying shutdown until it is repaired"));
 
         fleet.restart(0);
         assert_eq!(fleet.client().get("marked").await.unwrap().value.unwrap(), MARK);
