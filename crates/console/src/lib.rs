@@ -10,6 +10,7 @@ pub mod cluster;
 mod cluster_source;
 mod compat;
 pub mod duration;
+mod error_text;
 #[cfg(unix)]
 pub mod file_limit;
 pub mod host_check;
@@ -99,18 +100,10 @@ pub fn eprint(text: Arguments<'_>) {
     }
 }
 
-/// Prints why `program` failed: the error, and each cause that its text doesn't contain yet. A
-/// server logs it, once its log has begun.
+/// Prints why `program` failed: the error, each cause that its text doesn't contain yet, and at
+/// most one hint. A server logs it, once its log has begun.
 pub fn fail(program: &str, error: &(dyn Error + 'static)) {
-    let mut text = error.to_string();
-    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
-    for cause in causes.map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-
-    let line = format!("{program}: {text}");
+    let line = format!("{program}: {}", error_text::describe(error));
     if !log::report_exit(&line) {
         eprint(format_args!("{line}"));
     }

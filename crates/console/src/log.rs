@@ -15,6 +15,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
 use crate::audit_format::WithAudit;
+use crate::error_text::HINT;
 use crate::line_queue::LineQueue;
 
 /// How long the end of a process waits for its last lines.
@@ -138,14 +139,18 @@ pub(crate) fn has_begun() -> bool {
 pub(crate) fn report_exit(text: &str) -> bool {
     let has_begun = has_begun();
     if has_begun {
-        // A log entry is one line, so an error's hint goes into a field.
-        let text = printable(text);
-        match text.split_once("\nhint: ") {
-            Some((error, hint)) => tracing::error!(target: EXIT_TARGET, hint, "{error}"),
-            None => tracing::error!(target: EXIT_TARGET, "{text}"),
-        }
+        log_exit(text);
     }
     has_begun
+}
+
+/// A log entry is one line, so an error's hint goes into a field.
+fn log_exit(text: &str) {
+    let text = printable(text);
+    match text.split_once(HINT) {
+        Some((error, hint)) => tracing::error!(target: EXIT_TARGET, hint, "{error}"),
+        None => tracing::error!(target: EXIT_TARGET, "{text}"),
+    }
 }
 
 /// Passes each line of a detached log to `destination`, and not to standard error.
@@ -209,4 +214,42 @@ fn write_lines() {
         destination(line).is_ok()
     };
     STDERR.drain(write, |lines| tracing::warn!(lines, "dropped log lines while the log output was blocked"));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[derive(Clone, Default)]
+    struct Buffer(Arc<Mutex<Vec<u8>>>);
+
+    impl Write for Buffer {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().unwrap().write(bytes)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// The fields of the one entry that is logged for `text`.
+    fn exit_fields(text: &str) -> Value {
+        let buffer = Buffer::default();
+        let subscriber = tracing_subscriber::fmt().json().with_writer(Mutex::new(buffer.clone())).finish();
+        tracing::subscriber::with_default(subscriber, || log_exit(text));
+
+        let entry: Value = serde_json::from_slice(&buffer.0.lock().unwrap()).unwrap();
+        entry["fields"].clone()
+    }
+
+    #[test]
+    fn the_hint_of_a_fatal_error_is_logged_as_a_field() {
+        assert_eq!(exit_fields("no port\nhint: retry"), json!({ "message": "no port", "hint": "retry" }));
+        assert_eq!(exit_fields("no port"), json!({ "message": "no port" }));
+    }
 }
