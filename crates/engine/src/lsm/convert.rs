@@ -91,7 +91,7 @@ fn cause_of(error: EngineError) -> io::Error {
         EngineError::Halfway(error) => cause_of(*error),
         EngineError::Uncompacted { .. } => io::ErrorKind::StorageFull.into(),
         EngineError::Damaged(what) => io::Error::other(what),
-        EngineError::Tree(error) => io::Error::other(error.to_string()),
+        error @ EngineError::Tree(_) => io::Error::other(error.without_advice()),
         EngineError::Image(error) => io::Error::other(error),
         error @ EngineError::KeysTooLong { .. } => io::Error::other(error.to_string()),
     }

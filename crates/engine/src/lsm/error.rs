@@ -24,8 +24,9 @@ pub(super) fn retry_read<T>(read: impl FnMut() -> Result<T, EngineError>) -> Res
 pub enum EngineError {
     /// The tree failed: an I/O error, no space, or files it can't read.
     #[error(
-        "the store on disk failed: {0:?}. Acknowledged writes are safe on the other learners and the \
-         acceptors. If the store is corrupt, restart this learner to fetch the state from a peer"
+        "the store on disk failed: {}. Acknowledged writes are safe on the other learners and the \
+         acceptors. If the store is corrupt, restart this learner to fetch the state from a peer",
+        describe_tree_error(.0)
     )]
     Tree(#[from] lsm_tree::Error),
     /// A file can't be read or synced.
@@ -45,7 +46,10 @@ pub enum EngineError {
     )]
     Damaged(String),
     /// A write failed so late that it may have succeeded.
-    #[error("a write to the store failed, and may or may not have taken effect: {0}. Restart this learner")]
+    #[error(
+        "a write to the store failed, and may or may not have taken effect: {}. Restart this learner",
+        .0.without_advice()
+    )]
     Halfway(Box<EngineError>),
     /// Too many tables wait to be merged, because the disk is full.
     #[error("{runs} tables are waiting to be merged. Free space in the data directory")]
@@ -72,6 +76,20 @@ pub enum EngineError {
     },
 }
 
+/// Describes an error of `lsm-tree`, whose own `Display` prints the `Debug` format.
+fn describe_tree_error(error: &lsm_tree::Error) -> String {
+    match error {
+        lsm_tree::Error::Io(error) => error.to_string(),
+        lsm_tree::Error::ChecksumMismatch { .. } => "a checksum doesn't match".into(),
+        lsm_tree::Error::Decompress(_) => "a block can't be decompressed".into(),
+        lsm_tree::Error::InvalidVersion(version) => {
+            format!("a file has the unknown format version {version}")
+        }
+        lsm_tree::Error::Unrecoverable => "a required file is missing or corrupt".into(),
+        _ => "a file has invalid contents".into(),
+    }
+}
+
 impl EngineError {
     pub(super) fn io(what: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> EngineError {
         let path = path.into();
@@ -89,6 +107,19 @@ impl EngineError {
             | EngineError::Uncompacted { .. }
             | EngineError::Image(_)
             | EngineError::KeysTooLong { .. } => None,
+        }
+    }
+
+    /// What failed, for a message that gives its own advice.
+    pub(super) fn without_advice(&self) -> String {
+        match self {
+            EngineError::Tree(error) => describe_tree_error(error),
+            EngineError::Io { what, path, source } => format!("can't {what} {}: {source}", path.display()),
+            EngineError::Damaged(what) => what.clone(),
+            EngineError::Halfway(error) => error.without_advice(),
+            EngineError::Uncompacted { runs } => format!("{runs} tables are waiting to be merged"),
+            EngineError::Image(error) => error.to_string(),
+            EngineError::KeysTooLong { most, .. } => format!("keys can't be longer than {most} bytes"),
         }
     }
 
