@@ -225,8 +225,8 @@ impl Acceptor {
         if self.head().is_removed() {
             let (id, number) = (self.config.id, self.head().rosters.now.number);
             effects.halt_for(HaltCause::Removed.because(format!(
-                "M10: this disk of {id} was removed from the cluster (members number {number}), and isn't needed any more; don't start it \
-                 again; its data directory may be deleted"
+                "M10: this disk of {id} was removed from the cluster in membership version {number}. Don't \
+                 start it again. Its data directory may be deleted"
             )));
         }
     }

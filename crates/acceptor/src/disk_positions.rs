@@ -110,8 +110,8 @@ pub(crate) fn check_own_record(head: &Head) -> Result<(), String> {
         return Ok(());
     };
     Err(format!(
-        "S12: this acceptor's disk {id} was found to be rolled back from position {position}, so it has forgotten votes and takes \
-         part no more"
+        "S12: this acceptor's disk {id} was rolled back from journal position {position}. It has lost \
+         votes, and must not vote again"
     ))
 }
 
@@ -128,8 +128,9 @@ pub(crate) fn check(
     let Head { promised, position, positions, .. } = head;
     if let Some(known) = reported.rolled_back_from(own) {
         let why = format!(
-            "S12: {from} knows that this acceptor's disk {} has had {known} records, and it has {position}: it was restored from a copy, or \
-                 has lost what it had synced, so it has forgotten votes and takes part no more",
+            "S12: {from} reports that this acceptor's disk {} once had {known} records, but it now has \
+             {position}. The disk was restored from a copy or has lost synced data, so it lacks votes and \
+             must not vote again",
             own.id
         );
         error!(%from, %known, %position, "S12: this acceptor's disk was rolled back and has lost votes; stopping");

@@ -578,8 +578,8 @@ impl Network {
 
         is_removed.then(|| {
             HaltCause::Removed.because(format!(
-                "M10: {node} was removed from the cluster, and isn't needed any more; don't start it again; if it has a data directory, that \
-                 may be deleted"
+                "M10: {node} was removed from the cluster. Don't start it again. Its data directory, if it \
+                 has one, may be deleted"
             ))
         })
     }

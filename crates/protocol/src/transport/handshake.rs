@@ -103,14 +103,17 @@ impl Members {
     pub fn supersedes(&self, old: ClusterId) -> Option<String> {
         let new = self.cluster.filter(|new| *new != old)?;
         let roster = &self.rosters.now;
-        (roster.disks.values().any(|disk| disk.succeeds(old)) || roster.predecessors().contains(old)).then(|| {
-            format!(
-                "S13: this process belongs to cluster {old}, which `synod admin recover` has replaced by cluster {new}, or else \
-                 --force-new-cluster: nothing was changed; keep its old data directory out of service, since a quorum of old members would be a second \
-                 cluster. To take part in the new cluster, start it with an empty data directory. If that was only a rehearsal, stop the \
-                 new cluster, and start the old members again as they are"
-            )
-        })
+        (roster.disks.values().any(|disk| disk.succeeds(old)) || roster.predecessors().contains(old)).then(
+            || {
+                format!(
+                    "S13: this process belongs to cluster {old}, which was replaced by cluster {new} through \
+                     `synod admin recover` or --force-new-cluster. Its data directory is unchanged. Keep that \
+                     directory out of service, because a quorum of old members would form a second cluster. To \
+                     join the new cluster, start this process with an empty data directory. If the recovery \
+                     was only a test, stop the new cluster, and restart the old members with their data"
+                )
+            },
+        )
     }
 }
 
@@ -337,8 +340,9 @@ impl StopOrder {
     pub fn halt(&self) -> Halt {
         let StopOrder { disk, known, told, .. } = self;
         HaltCause::LostVotes.because(format!(
-            "S12: this acceptor's disk {disk} was at position {known} and has gone back to {told}: it was restored from a copy, or \
-             has lost synced data, so it has forgotten votes and may not take part any more"
+            "S12: this acceptor's disk {disk} was rolled back from journal position {known} to {told}. The \
+             disk was restored from a copy or has lost synced data, so it lacks votes and must not vote \
+             again"
         ))
     }
 
