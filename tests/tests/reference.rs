@@ -111,7 +111,7 @@ fn commands_are_those_of_the_programs() {
     }
 }
 
-/// The descriptions aren't compared: those of the code are messages of released programs.
+/// The descriptions aren't compared, because the manual's are longer.
 #[test]
 fn etcds_flags_have_the_types_and_treatments_of_the_parser() {
     let (page, table) = (read("deploy/docs/etcd-flags.md"), flag_table::as_markdown());
@@ -121,10 +121,10 @@ fn etcds_flags_have_the_types_and_treatments_of_the_parser() {
     assert_same("etcd-flags.md", &flags(&page), &flags(&table));
 
     for (heading, treatment) in [
-        ("Supported flags", "Obeyed"),
+        ("Supported flags", "Supported"),
         ("Rejected flags", "Refused"),
-        ("Flags that are ignored with a warning", "Not obeyed, with a warning"),
-        ("Flags that don't apply to Synod", "Without meaning here"),
+        ("Flags that are ignored with a warning", "Ignored with a warning"),
+        ("Flags that don't apply to Synod", "Not applicable to Synod"),
     ] {
         let chapter = page.split("\n## ").find(|it| it.starts_with(heading)).expect(heading);
         assert_same(heading, &flags(chapter), &flags(section(&table, treatment)));

@@ -148,11 +148,13 @@ impl MemberConfig {
 
     /// Logs the flags that are ignored, and the flags that are a security risk.
     pub(crate) fn warn(&self) {
-        self.warnings.iter().for_each(|warning| warn!("{warning}"));
-        self.flags
-            .meaningless
-            .iter()
-            .for_each(|(name, why)| info!("ignoring --{name}, which does not apply to Synod. {why}"));
+        for warning in &self.warnings {
+            warn!(reason = %synod_protocol::printable(warning), "a setting may not have the intended effect");
+        }
+        for (name, reason) in &self.flags.meaningless {
+            let flag = format!("--{name}");
+            info!(%flag, reason, "ignoring a flag that does not apply to Synod");
+        }
         if let Some(url) = plan::exposed_url(&self.flags) {
             warn!(
                 %url,

@@ -32,10 +32,10 @@ pub enum Treatment {
 impl Treatment {
     fn heading(self) -> &'static str {
         match self {
-            Obeyed => "Obeyed",
-            Refused => "Refused",
-            Warned | AlwaysOn => "Not obeyed, with a warning",
-            Meaningless => "Without meaning here",
+            Obeyed => "Supported",
+            Refused => "Rejected",
+            Warned | AlwaysOn => "Ignored with a warning",
+            Meaningless => "Not applicable to Synod",
         }
     }
 }
@@ -158,63 +158,67 @@ table! {
     } "The member's name.";
     Obeyed {
         "data-dir" => data_dir: Option<String>,
-    } "Its data directory.";
+    } "The member's data directory.";
     Obeyed ["config-file"]
-        "A YAML file that replaces all flags and variables. Its keys may have any letter case.";
+        "A YAML file that is used instead of all other etcd flags and `ETCD_` variables. Its keys are \
+         case-insensitive.";
     Obeyed ["version"]
-        "Prints the versions, and exits.";
+        "Prints the version information and exits.";
     Obeyed {
         "listen-client-urls" => listen_client_urls: NeededUrls,
         "advertise-client-urls" => advertise_client_urls: Urls,
-    } "Where it listens for clients, and what the member list says. A socket file gets its mode from the \
-       umask.";
+    } "The URLs on which the member listens for clients, and the client URLs in the member list. The umask \
+        determines the mode of a Unix socket.";
     Obeyed {
         "listen-client-http-urls" => listen_client_http_urls: Urls,
-    } "Where it serves JSON calls. The client URLs then serve gRPC, probes and metrics.";
+    } "Separate URLs for the JSON API. The client URLs then serve only gRPC, health checks and metrics.";
     Obeyed {
         "listen-metrics-urls" => listen_metrics_urls: Urls,
-    } "Where it serves only probes and metrics, from its start on.";
+    } "URLs that serve only health checks and metrics. They are available as soon as the process starts.";
     Obeyed {
         "listen-peer-urls" => listen_peer_urls: NeededUrls,
         "initial-advertise-peer-urls" => initial_advertise_peer_urls: NeededUrls,
-    } "Where it listens for members, and where they dial it.";
+    } "The URLs on which the member listens for other members, and the URL to which they connect.";
     Obeyed {
         "initial-cluster" => initial_cluster: Vec<Entry>,
         "initial-cluster-token" => initial_cluster_token: Option<String>,
-    } "The founders, and a word that makes their ids unique: `etcd-cluster` by default.";
+    } "The initial members, and a string that makes their IDs unique (`etcd-cluster` by default).";
     Obeyed {
         "initial-cluster-state" => initial_cluster_state: Option<ClusterState>,
     } "With `existing`, a member without data joins a running cluster.";
     Obeyed {
         "force-new-cluster" => force_new_cluster: Switch,
-    } "Keeps this member's state, drops the other members, and logs the `--bump-revision` for later restores.";
+    } "Starts a single-member cluster with this member's data, and removes all other members. Logs the \
+        `--bump-revision` value to use in later restores.";
     Obeyed {
         "max-learners" => max_learners: Option<usize>,
-    } "How many members may wait for their promotion.";
+    } "The maximum number of members that can be waiting for promotion.";
     Obeyed {
         "cert-file" => cert_file: Option<String>,
         "key-file" => key_file: Option<String>,
         "auto-tls" => auto_tls: Switch,
-    } "The certificate for `https://` client URLs, or one that is made at each start.";
+    } "The certificate and key for `https://` client URLs. `--auto-tls` generates them at each start.";
     Obeyed {
         "trusted-ca-file" => trusted_ca_file: Option<String>,
         "client-crl-file" => client_crl_file: Option<String>,
         "client-cert-allowed-hostname" => client_cert_allowed_hostname: Vec<String>,
-    } "Clients need a certificate of these authorities that isn't revoked, and that has one of these \
-       names.";
+    } "A client must present a certificate that comes from one of these CAs, isn't in this revocation \
+        list, and contains one of these host names.";
     Obeyed {
         "client-cert-auth" => client_cert_auth: Switch,
-    } "While logins are on, a certificate's common name is the user of its gRPC calls without a token.";
+    } "While authentication is enabled, a gRPC request without a token runs as the user in the \
+        certificate's common name.";
     Obeyed {
         "peer-cert-file" => peer_cert_file: Option<String>,
         "peer-key-file" => peer_key_file: Option<String>,
         "peer-trusted-ca-file" => peer_trusted_ca_file: Option<String>,
         "peer-client-cert-auth" => peer_client_cert_auth: Switch,
-    } "Members prove their hosts to each other. Without a trust file, callers prove nothing.";
+    } "Members authenticate each other with these certificates. Without a trusted CA file, incoming \
+        connections aren't authenticated.";
     Obeyed {
         "peer-client-cert-file" => peer_client_cert_file: Option<String>,
         "peer-client-key-file" => peer_client_key_file: Option<String>,
-    } "The certificate with which it dials members.";
+    } "A separate certificate and key for outgoing connections to other members.";
     Obeyed {
         "peer-crl-file" => peer_crl_file: Option<String>,
         "peer-cert-allowed-cn" => peer_cert_allowed_cn: Vec<String>,
@@ -222,62 +226,66 @@ table! {
     } "A peer's certificate must not be revoked, and must have one of these names.";
     Obeyed {
         "peer-skip-client-san-verification" => peer_skip_client_san_verification: Switch,
-    } "A caller's certificate is a peer's whatever hosts it names.";
+    } "Accepts the certificate of an incoming peer connection regardless of its host names.";
     Obeyed {
         "peer-auto-tls" => peer_auto_tls: Switch,
-    } "Members encrypt, and accept any certificate.";
+    } "Encrypts the connections between members, but accepts any certificate.";
     Obeyed {
         "tls-min-version" => tls_min_version: Tolerated<TlsVersion>,
         "tls-max-version" => tls_max_version: Tolerated<TlsVersion>,
         "cipher-suites" => cipher_suites: Tolerated<CipherSuites>,
-    } "The suites concern TLS 1.2. Only those with ECDHE and GCM or CHACHA20 are used.";
+    } "The allowed TLS versions, and the cipher suites for TLS 1.2. Only suites that combine ECDHE with \
+        GCM or CHACHA20 are used.";
     Obeyed {
         "host-whitelist" => host_whitelist: Vec<String>,
-    } "The only names in `Host` that HTTP requests without TLS may have.";
+    } "The only names that an unencrypted HTTP request may have in its `Host` header.";
     Obeyed {
         "cors" => cors: Vec<String>,
-    } "The origins whose web pages may call. Without it, none may.";
+    } "The origins whose web pages may send requests. By default, no origin is allowed.";
     Obeyed {
         "enable-grpc-gateway" => enable_grpc_gateway: Switch<true>,
-    } "With `false`, there are no JSON calls.";
+    } "`false` disables the JSON API.";
     Obeyed {
         "auth-token" => auth_token: AuthToken,
         "auth-token-ttl" => auth_token_ttl: Tolerated<usize>,
-    } "How long an unused token lasts. With `jwt,...`, it ends `ttl` after its login, and with `priv-key` it outlives \
-       restarts. `pub-key` alone refuses passwords.";
+    } "The token type, and the seconds after which an unused token expires. With `jwt,...`, a token \
+        expires `ttl` after the login. With `priv-key`, tokens survive restarts. A member that has only \
+        `pub-key` rejects password logins.";
     Obeyed {
         "election-timeout" => election_timeout: Tolerated<usize>,
-    } "Sets `election_timeout_ms`, up to 10 s. Without it, that is 250 ms.";
+    } "Sets `election_timeout_ms`, from 50 ms to 10 s. The default is 250 ms.";
     Obeyed {
         "grpc-keepalive-interval" => grpc_keepalive_interval: Tolerated<Duration>,
         "grpc-keepalive-timeout" => grpc_keepalive_timeout: Tolerated<Duration>,
-    } "How often a client gets a ping, and how long it may take to answer. With 0 it gets none.";
+    } "How often the member pings a client, and how long the client has to answer. 0 disables the pings.";
     Obeyed {
         "max-concurrent-streams" => max_concurrent_streams: Tolerated<usize>,
-    } "The most calls at once on a connection, if the memory quota allows as many.";
+    } "The maximum number of concurrent requests on one connection. The memory quota may allow fewer.";
     Obeyed {
         "max-txn-ops" => max_txn_ops: Option<usize>,
-    } "The most conditions, or operations, in one list of a transaction.";
+    } "The maximum number of conditions in a transaction, and of operations in each of its branches.";
     Obeyed {
         "max-request-bytes" => max_request_bytes: Option<usize>,
-    } "1.5 to 4 MiB, raised for good once all voters name the same.";
+    } "The maximum size of a value, from 1.5 to 4 MiB. The limit is raised when all voting members have \
+        the same higher value, and can't be lowered.";
     Obeyed {
         "quota-backend-bytes" => quota_backend_bytes: Option<QuotaBytes>,
-    } "The size quota of current keys and values. The cluster has one: while the voters' flags differ, \
-       the one that was changed last. Without the flag, a new cluster has none.";
+    } "The cluster's storage quota, which counts only current keys and values. If the voting members have \
+        different values, the most recently changed one applies. Without this flag, a new cluster has no \
+        quota.";
     Obeyed {
         "auto-compaction-mode" => auto_compaction_mode: Tolerated<CompactionMode>,
         "auto-compaction-retention" => auto_compaction_retention: Retention,
-    } "The history is kept that long if the disk has room, and is then compacted.";
+    } "The history is kept for this retention period, if there is enough disk space, and is then compacted.";
     Obeyed {
         "watch-progress-notify-interval" => watch_progress_notify_interval: Option<Interval>,
     } "How often an idle watch gets a progress notification.";
     Obeyed {
         "log-level" => log_level: Tolerated<LogLevel>,
-    } "`debug` is the same as `info`; `SYNOD_LOG` shows more.";
+    } "The log level. `debug` is treated as `info`. For more detail, set `SYNOD_LOG`.";
     Obeyed {
         "log-format" => log_format: Tolerated<LogStyle>,
-    } "With `json`, lines are JSON objects, with Synod's fields. Without the flag they are text.";
+    } "With `json`, each line is a JSON object with Synod's own fields. The default is plain text.";
     Obeyed {
         "log-outputs" => log_outputs: Vec<String>,
         "log-output" => log_output: Vec<String>,

@@ -119,7 +119,7 @@ impl<T: Clone> Tolerated<T> {
 
     /// Returns the value. An invalid value is treated as absent, and adds a message to `warnings`.
     pub fn or_warn(&self, warnings: &mut Vec<String>) -> Option<T> {
-        self.checked().inspect_err(|bad| warnings.push(format!("ignores {bad}"))).unwrap_or_default()
+        self.checked().inspect_err(|bad| warnings.push(format!("ignoring {bad}"))).unwrap_or_default()
     }
 }
 

@@ -93,7 +93,9 @@ impl MemberRoles {
         // its cluster isn't formed yet. Otherwise only warn, because the certificate may have
         // worked so far.
         match security.check_for_peers(home.record.own()) {
-            Err(defect) if is_alone || home.is_formed() => warn!("{defect}"),
+            Err(defect) if is_alone || home.is_formed() => {
+                warn!(error = %defect, "starting with an unsuitable peer certificate")
+            }
             checked => checked?,
         }
 

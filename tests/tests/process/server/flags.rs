@@ -387,7 +387,8 @@ fn logs(scene: &Scene) {
     let few = log("--log-level warn --log-format json");
     assert!(
         !few.contains("INFO")
-            && few.contains(r#""level":"WARN","message":"ignoring the unsupported flag --enable-v2"#),
+            && few.contains(r#""level":"WARN","message":"a setting may not have the intended effect""#)
+            && few.contains(r#""reason":"ignoring the unsupported flag --enable-v2"#),
         "{few}"
     );
     assert!(
