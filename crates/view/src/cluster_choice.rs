@@ -48,8 +48,7 @@ impl ClusterChoice {
 
 impl Args for ClusterChoice {
     fn augment_args(command: Command) -> Command {
-        let help =
-            "Instead of a cluster file: the addresses of one or more members, with commas between them";
+        let help = "Comma-separated addresses of one or more members, to use instead of a cluster file";
         let endpoints = Arg::new("endpoints").long("endpoints").env("SYNOD_ENDPOINTS");
         ClusterFlags::augment_args(command).arg(endpoints.value_name("HOST:PORT").help(help))
     }

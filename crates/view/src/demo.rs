@@ -23,8 +23,8 @@ pub async fn start(cluster: PathBuf) -> Result<(LocalCluster, Supervisor)> {
     let (bin_dir, data_root) = scenario::default_dirs()?;
     let data_dir = data_root.join(scenario::run_dir_name("view"));
     let layout = Scenario { cluster, data_dir, bin_dir, seed: 0 }.prepare()?;
-    let session =
-        Supervisor::start(&layout, layout.programs(), Verbosity::Rounds).context("nothing was started")?;
+    let session = Supervisor::start(&layout, layout.programs(), Verbosity::Rounds)
+        .context("can't start the demo cluster")?;
     supervision::form_cluster(&session, &layout).await?;
     Ok((layout, session))
 }

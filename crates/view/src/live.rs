@@ -82,7 +82,7 @@ impl Live {
     /// The way of a slot that was chosen a moment ago.
     pub(crate) async fn journey(&self) -> Result<SlotTrace, String> {
         let chosen = self.watch.dashboard().leader.map(|leader| leader.chosen);
-        let slot = chosen.filter(|chosen| *chosen > 0).ok_or("nothing was chosen yet")?;
+        let slot = chosen.filter(|chosen| *chosen > 0).ok_or("no leader has reported a chosen slot yet")?;
         explain::slot_trace(&self.cluster, Slot(slot), explain::Stopwatch::start(), None)
             .await
             .map_err(|error| error.to_string())
@@ -109,7 +109,10 @@ impl Live {
             return Ok(());
         }
         if owned.remaining().is_zero() {
-            return Err("switch on first that processes may be killed".to_string());
+            return Err(
+                "killing and restarting processes is disabled; enable it with the switch on the page"
+                    .to_string(),
+            );
         }
         match action {
             Action::Kill(name) => owned.session.kill(owned.node(&name)?).await,

@@ -19,22 +19,22 @@ use {
     synod_view::{demo, live::Live},
 };
 
-/// See Paxos agree, in the browser: lessons, a cluster to play with, and a live one
+/// Visualize Paxos in the browser, with lessons, a sandbox and a live view of a cluster
 #[derive(Debug, Parser)]
 #[command(name = "synod-view", version)]
 struct Flags {
     #[command(subcommand)]
     command: Command,
-    /// Adds the lessons in this folder: a .toml file each
+    /// Add the lessons in this directory, one per .toml file
     #[arg(long, global = true, value_name = "DIR")]
     lessons: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Learn and play: the roles that ship, moved by hand
+    /// Serve the lessons and a sandbox, in which you step through Synod's real Paxos code
     Play(Port),
-    /// The same, and watch a running cluster
+    /// Serve the lessons, the sandbox and a live view of a running cluster
     #[cfg(all(unix, feature = "live"))]
     Live {
         #[command(flatten)]
@@ -42,46 +42,46 @@ enum Command {
         #[command(flatten)]
         port: Port,
     },
-    /// The same with a new cluster on this host, whose processes can be killed in the browser
+    /// Start a temporary cluster on this host, and watch and kill its processes in the browser
     #[cfg(all(unix, feature = "live"))]
     Demo {
-        /// The cluster file; if its ports are in use, other free ones are taken
+        /// The cluster file. If its ports are in use, the demo picks free ones
         #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE", default_value = "deploy/local.toml")]
         cluster: PathBuf,
         #[command(flatten)]
         port: Port,
     },
-    /// Write lessons and Play into a folder that any web server can serve
+    /// Export the lessons and the sandbox as a static website
     Site {
-        /// The folder
+        /// The output directory
         dir: PathBuf,
-        /// The roles as WebAssembly, if they aren't where a release or scripts/page.sh puts them
+        /// Path of synod_view.wasm [default: where a release or scripts/page.sh puts it]
         #[arg(long, value_name = "FILE")]
         wasm: Option<PathBuf>,
     },
-    /// Judge your own acceptor or proposer, in any language
+    /// Test your own acceptor or proposer, written in any language, against the rules of Paxos
     #[command(after_long_help = MANUAL.lines().filter(|line| !line.starts_with('<') && !line.starts_with("```")).collect::<Vec<_>>().join("\n"), term_width = 0)]
     Judge {
         #[command(flatten)]
         options: JudgeOptions,
-        /// Show a broken rule on the board, in the browser
+        /// If the program breaks a rule, show the failing run in the browser
         #[arg(long)]
         show: bool,
         #[command(flatten)]
         port: Port,
     },
-    /// Print a program with gaps, to fill in for the judge
+    /// Print a skeleton program to complete and test with `synod-view judge`
     Template {
-        /// What the program is
+        /// The role that the program implements
         role: Role,
-        /// What it is written in
+        /// The programming language
         language: Language,
     },
 }
 
 #[derive(Debug, Args)]
 struct Port {
-    /// Port on 127.0.0.1; 0 takes any that is free
+    /// Port to listen on at 127.0.0.1. 0 picks a free port
     #[arg(long, default_value_t = 7400)]
     port: u16,
 }
@@ -126,7 +126,8 @@ async fn run(Flags { command, lessons }: Flags) -> Result<u8> {
                 () = demo::work(&layout) => Ok(()),
             };
             session.stop().await;
-            std::fs::remove_dir_all(&layout.data_dir).context("cannot remove what the processes wrote")?;
+            std::fs::remove_dir_all(&layout.data_dir)
+                .with_context(|| format!("can't remove the demo's data in {}", layout.data_dir.display()))?;
             ended?;
         }
         Command::Site { dir, wasm } => {
@@ -143,7 +144,7 @@ async fn run(Flags { command, lessons }: Flags) -> Result<u8> {
             if show && contents.run.is_some() {
                 port.serve(&mut Shutdown::listen()?, contents, |site| site).await?;
             } else if report.exit_code() == 1 {
-                println!("With --show before the --, the steps open on the board.");
+                println!("To see these steps in the browser, add --show before the `--`.");
             }
             return Ok(report.exit_code());
         }
@@ -161,14 +162,15 @@ impl Port {
         add: impl FnOnce(Site) -> Site,
     ) -> Result<()> {
         let Port { port } = self;
-        let listener =
-            server::listen(port).await.with_context(|| format!("port {port}: choose another with --port"))?;
+        let listener = server::listen(port)
+            .await
+            .with_context(|| format!("can't listen on port {port}\nhint: choose another port with --port"))?;
         let site = add(Site::new(&listener, contents)?);
-        println!("Open {} in a browser. Ctrl-C ends it.", site.address());
+        println!("Open {} in a browser. Press Ctrl-C to stop.", site.address());
         asked
             .run_until_requested(server::serve(listener, site))
             .await
             .unwrap_or(Ok(()))
-            .context("the server ended")
+            .context("the web server failed")
     }
 }

@@ -55,12 +55,13 @@ impl Contents {
     pub fn write(self, folder: &Path, wasm: Option<PathBuf>) -> Result<()> {
         let program = std::env::current_exe()?;
         let wasm = wasm.or_else(|| WASM.iter().map(|path| program.with_file_name(path)).find(|path| path.is_file())).context(
-            "the roles aren't built for browsers: run scripts/page.sh in Synod's source, or name a release's share/synod/synod_view.wasm with --wasm",
+            "can't find synod_view.wasm\nhint: build it with scripts/page.sh in Synod's source, or pass a \
+             release's share/synod/synod_view.wasm with --wasm",
         )?;
         let roles = fs::read(&wasm).with_context(|| format!("can't read {}", wasm.display()))?;
         ensure!(
             roles.starts_with(b"\0asm"),
-            "{} is no WebAssembly: scripts/page.sh builds the right file",
+            "{} is not a WebAssembly file\nhint: build synod_view.wasm with scripts/page.sh",
             wasm.display()
         );
         let contents = serde_json::to_vec(&Contents { alone: true, ..self })?;
@@ -71,7 +72,11 @@ impl Contents {
         files.push(("offline.js", offline.as_bytes()));
         if !folder.join(files[0].0).exists() {
             for path in files.iter().map(|(name, _)| folder.join(name)) {
-                ensure!(!path.exists(), "{} belongs to another site: name a new folder", path.display());
+                ensure!(
+                    !path.exists(),
+                    "{} already exists, and belongs to another site\nhint: choose a new directory",
+                    path.display()
+                );
             }
         }
         let written = fs::create_dir_all(folder)
@@ -84,13 +89,13 @@ impl Contents {
 fn lesson_files(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in
-        fs::read_dir(folder).with_context(|| format!("can't read the folder {}", folder.display()))?
+        fs::read_dir(folder).with_context(|| format!("can't read the directory {}", folder.display()))?
     {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().to_lowercase();
         paths.extend((name.ends_with(".toml") && !name.starts_with('.')).then(|| entry.path()));
     }
-    ensure!(!paths.is_empty(), "{} has no lesson: their names end with .toml", folder.display());
+    ensure!(!paths.is_empty(), "{} contains no lesson files (*.toml)", folder.display());
     paths.sort();
     Ok(paths)
 }

@@ -104,7 +104,7 @@ impl Site {
             }
             (&Method::GET, "/") => file("index.html"),
             (&Method::GET, path) => file(path.trim_start_matches('/')),
-            _ => refuse(StatusCode::METHOD_NOT_ALLOWED, "this can't be done here"),
+            _ => refuse(StatusCode::METHOD_NOT_ALLOWED, "this HTTP method is not allowed for this path"),
         }
     }
 
@@ -120,7 +120,7 @@ impl Site {
         }
         let is_ours = |origin: &[u8]| ours.iter().any(|ours| format!("http://{ours}").as_bytes() == origin);
         match header(ORIGIN) {
-            Some(origin) if !is_ours(origin) => Err("another website sent this"),
+            Some(origin) if !is_ours(origin) => Err("requests from another website are not allowed"),
             Some(_) | None => Ok(()),
         }
     }
@@ -128,7 +128,7 @@ impl Site {
 
 async fn body(request: Request<Incoming>) -> Result<Bytes, String> {
     let body = Limited::new(request.into_body(), MAX_BYTES).collect().await;
-    body.map(http_body_util::Collected::to_bytes).map_err(|_| "the question is too long".to_string())
+    body.map(http_body_util::Collected::to_bytes).map_err(|_| "the request body is too long".to_string())
 }
 
 fn parse<Q: DeserializeOwned>(bytes: &[u8]) -> Result<Q, String> {

@@ -70,7 +70,7 @@ impl Habit {
     fn variant(self) -> Option<&'static str> {
         Some(match self {
             Habit::NeedsPromise => {
-                "You turn down accept requests above your promise. That is safe. The paper's acceptor \
+                "You refuse accept requests above your promise. That is safe. The paper's acceptor \
                  accepts them (P1a), so a lost prepare request costs it nothing."
             }
             Habit::IgnoresRepeats => {

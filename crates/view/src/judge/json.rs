@@ -64,7 +64,7 @@ pub(super) fn write(line: &Line, from: u16, is_log: bool) -> String {
 /// A line of the program; nothing for `done`. The error says what is wrong with it.
 pub(super) fn read(line: &str, role: Role, is_log: bool) -> Result<Option<Line>, String> {
     let Ok(json @ Value::Object(_)) = serde_json::from_str(line) else {
-        return Err("That is no JSON object on one line. Print your own notes to standard error".into());
+        return Err("That is not a JSON object on one line. Print your own notes to standard error".into());
     };
     let lacks = |name: &str, what: &str| {
         let is_for_log = !is_log && json.get("votes").is_some();

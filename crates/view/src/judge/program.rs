@@ -46,7 +46,7 @@ impl Program {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .map_err(|error| format!("can't start `{}`: {error}; after `--` comes a command such as `python3 acceptor.py` or `./acceptor`", command[0]))?;
+            .map_err(|error| format!("can't start `{}`: {error}\nhint: after `--`, give a command such as `python3 acceptor.py` or `./acceptor`", command[0]))?;
         let mut stdin = child.stdin.take().expect("it is a pipe");
         let (stdout, stderr) = (lines(child.stdout.take()), lines(child.stderr.take()));
         let ((input, unwritten), (printed, output)) = (sync_channel::<String>(QUEUE), sync_channel(QUEUE));
@@ -109,7 +109,7 @@ impl Program {
                         && self.errors_reader.is_finished()
                     {
                         return Err(format!(
-                            "your program ended ({status}). It must go on until its input ends"
+                            "your program ended ({status}). It must keep running until its input ends"
                         ));
                     }
                     sleep(GRACE_PERIOD / 10);

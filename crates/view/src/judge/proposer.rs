@@ -201,7 +201,7 @@ impl Proposer {
             format!("You counted the answer of a{id} twice: count acceptors, not messages.")
         } else if let Some((id, line)) = find(&is_yes) {
             format!(
-                "You counted the answer of a{id} for another proposal, {}: count anew for each number, and ignore late answers.",
+                "You counted the answer of a{id} for another proposal, {}: count separately for each number, and ignore late answers.",
                 line.ballot()
             )
         } else if let Some((id, _)) = find(&|line| matches!(line, Line::Refuse { .. })) {
@@ -212,7 +212,7 @@ impl Proposer {
             format!("You counted the answer of a{id} for another slot, {slot}.")
         } else {
             let half = if 2 * right.len() == usize::from(self.acceptors) { HALF } else { "" };
-            format!("That is no majority: it takes {majority} of the {} acceptors.{half}", self.acceptors)
+            format!("That is not a majority: it takes {majority} of the {} acceptors.{half}", self.acceptors)
         };
         let only = if right.is_empty() { "" } else { "only " };
         format!("but you had read {what} {ballot} from {only}{}. {why}", names(&right))

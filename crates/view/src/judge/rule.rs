@@ -50,7 +50,7 @@ impl Rule {
     pub(super) fn words(self) -> (&'static str, &'static str) {
         match self {
             Rule::Lines => ("lines", "Answer each line in time, and end each answer with done."),
-            Rule::Start => ("start", "At start, forget all but the state in that line."),
+            Rule::Start => ("start", "At a start line, forget everything except the state in that line."),
             Rule::Answer => ("answer", "Answer each request once, and name your promise in a refusal."),
             Rule::Promise => ("promise", "Never promise a number below your highest promise."),
             Rule::Vote => ("vote", "Accept no proposal below your promise, or in place of a higher one."),
@@ -60,7 +60,7 @@ impl Rule {
             Rule::Once => ("once", "Under one proposal number, propose one value."),
             Rule::Value => ("value", "Take the value of the highest-numbered proposal reported, if any."),
             Rule::Chosen => ("chosen", "Say chosen only when a majority has accepted one proposal."),
-            Rule::Progress => ("progress", "Go on whenever the other rules allow it."),
+            Rule::Progress => ("progress", "Make progress whenever the other rules allow it."),
         }
     }
 }

@@ -160,8 +160,9 @@ pub(super) fn shortest(
             (Rule::Lines, Trace { mistake, ..again.trace })
         }
         (None, None) => {
-            let why = "A new process of your program gets these steps right. So it remembers an earlier schedule, or uses chance or a clock. \
-                       At start, set every variable anew, also if the state is empty.";
+            let why = "A new process of your program gets these steps right. So it remembers an earlier \
+                schedule, or uses random numbers or a clock. At start, reset every variable, even if the \
+                state is empty.";
             (
                 Rule::Start,
                 Trace { mistake: format!("{why} What went wrong: {}", best.trace.mistake), ..best.trace },

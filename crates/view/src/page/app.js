@@ -56,7 +56,7 @@ function address({ tab, name, part }, answer) {
 /** What is odd about a shared address. */
 const doubt = hash => {
   const made = hash.split("~")[1];
-  return made && made !== version ? `This address was made with Synod ${made}, and this is ${version}: something else may happen now.` : "";
+  return made && made !== version ? `This address was made with Synod ${made}, and this is ${version}: the scenario may play differently.` : "";
 };
 
 /** What Next does when no moment is left to replay: it plays a move, goes back to show a solution, or opens the next part. */
@@ -221,7 +221,7 @@ function Top({ tab, shares }) {
   return html`<header>
     <div class="logo">${LOGO}<span>Synod</span></div>
     <nav>${item("learn", "Learn")}${item("play", "Play")}${!alone && item("live", "Live cluster")}</nav>
-    <div class="right">${shares && html`<span>the code that ships, in slow motion</span><${Copy} name="Share" text=${link} />`}
+    <div class="right">${shares && html`<span>Synod's real code, in slow motion</span><${Copy} name="Share" text=${link} />`}
       <button class="small" id="theme" aria-label="Dark or light" onClick=${theme}>◐</button></div>
   </header>`;
 }

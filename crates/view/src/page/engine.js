@@ -32,7 +32,7 @@ async function askServer(body) {
 export async function ask(question) {
   const { Ok, Err } = await (contents.alone ? askHere : askServer)(JSON.stringify(question)).catch(error => {
     roles = undefined;
-    return { Err: contents.alone ? `The roles can't play this: ${error.message}` : "synod-view doesn't answer. Start it again." };
+    return { Err: contents.alone ? `This scenario can't be played: ${error.message}` : "synod-view isn't responding. Start it again." };
   });
   if (!Ok) throw new Error(Err);
   return Ok;
@@ -51,7 +51,7 @@ export async function unpack(word) {
     const bytes = Uint8Array.from(atob(word.slice(1).replaceAll("-", "+").replaceAll("_", "/")), letter => letter.charCodeAt(0));
     return await through(bytes, new DecompressionStream("deflate")).text();
   } catch {
-    throw new Error("This address is damaged. Was it copied to its end?");
+    throw new Error("This address is invalid. Check that you copied all of it.");
   }
 }
 

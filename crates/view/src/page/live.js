@@ -34,9 +34,9 @@ export function Live({ height, record }) {
   const { verdict, leader, work } = scene;
   return html`<main>
     <section class="lesson wide">
-      <div><h1 class=${verdict.mood}>${gone ? "synod-view has ended." : verdict.sentence}</h1><p>${gone ? "This is the last picture." : verdict.reason}
+      <div><h1 class=${verdict.mood}>${gone ? "synod-view has ended." : verdict.sentence}</h1><p>${gone ? "This is the last known state." : verdict.reason}
         ${scene.owned && html`<label class="switch"><input type="checkbox" checked=${scene.allowed_s > 0} onChange=${event => act({ allow: event.target.checked })} />
-          ${scene.allowed_s > 0 ? `Kill and restart: for ${Math.ceil(scene.allowed_s / 60)} min` : "Looking only. Switch on to kill."}</label>`}</p></div>
+          ${scene.allowed_s > 0 ? `Kill and restart: for ${Math.ceil(scene.allowed_s / 60)} min` : "Read-only. Switch on to kill processes."}</label>`}</p></div>
       <div class="figures">
         <button class="small" id="minute" disabled=${asks} onClick=${() => (setAsks(true), record())}>${asks ? "Asking all processes …" : "Step through this minute"}</button>
         <span class="cluster" title=${scene.name}><b>${scene.name}</b>cluster</span>
@@ -125,7 +125,7 @@ function Journey() {
   const end = Math.max(1, ...steps.map(step => step.to_us ?? step.arrived_us)), x = us => left + (us / end) * (width - left - 40), y = id => 12 + who.indexOf(id) * row;
   const tell = step => ({ tabindex: 0, onPointerEnter: () => setSaid(step), onFocus: () => setSaid(step) });
   return html`<section class="journey" ref=${box} onPointerEnter=${() => (looks.current = true)} onPointerLeave=${() => (looks.current = false)}>
-    <h2>One slot of just now: ${ms(end)} <small>${said ? html`<b>${said.what}</b> ${said.why}` : `slot ${grouped(journey.slot)}; point at a line to read it`}</small></h2>
+    <h2>A recent slot: ${ms(end)} <small>${said ? html`<b>${said.what}</b> ${said.why}` : `slot ${grouped(journey.slot)}; point at a line to read it`}</small></h2>
     <svg width=${width} height=${who.length * row + 6} role="img" aria-label=${steps.filter(step => step.what).map(step => step.what).join(" ")}>
       ${who.map(id => html`<text x="0" y=${y(id) + 4} font-size="12" font-weight="650" fill="var(--ink)">${id[0] === "c" ? "client" : id}</text>
         <line x1=${left - 8} x2=${width - 10} y1=${y(id)} y2=${y(id)} stroke="var(--lane)" stroke-width="4" />`)}
@@ -228,7 +228,7 @@ function Minutes({ scene, place, width, of, tint }) {
 }
 
 const Happened = ({ scene }) => html`<h2>What happened</h2>
-  ${scene.happened.length === 0 && html`<p>Nothing since this page watches.</p>`}
+  ${scene.happened.length === 0 && html`<p>No events so far.</p>`}
   ${scene.happened.slice(0, 12).map(({ ago_ms, sentence }) => html`<p><time>${clock(ago_ms)}</time> ${sentence}</p>`)}`;
 
 /** The scene has up to 40 columns of slots. A cell shows three, so that square cells fit. */

@@ -41,7 +41,7 @@ export async function minute(file) {
     const response = await fetch(`minute${token}`, file === undefined ? {} : { method: "POST", body: file });
     return response.ok ? { recording: await response.json() } : { trouble: await response.text() };
   } catch {
-    return { trouble: "synod-view doesn't answer. Start it again." };
+    return { trouble: "synod-view isn't responding. Start it again." };
   }
 }
 

@@ -62,10 +62,12 @@ impl Cast {
         let check_length =
             (1..=3).contains(&clients) && (1..=3).contains(&proposers) && (1..=7).contains(&acceptors);
         if !check_length || learners > 3 || (learners == 0 && !two_phase) {
-            return Err("a stage has 1 to 3 clients, 1 to 3 proposers, 1 to 7 acceptors and 1 to 3 learners");
+            return Err(
+                "a cast must have 1 to 3 clients, 1 to 3 proposers, 1 to 7 acceptors and 1 to 3 learners",
+            );
         }
         if two_phase && (proposers, learners) != (1, 0) {
-            return Err("two-phase commit has 1 proposer and no learners");
+            return Err("two-phase commit needs exactly 1 proposer and no learners");
         }
         if !(1..=2).contains(&first_slot.0) {
             return Err("`first_slot` is 1 or 2");

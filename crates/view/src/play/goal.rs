@@ -122,7 +122,9 @@ impl TryFrom<String> for Goal {
 
     fn try_from(text: String) -> Result<Goal, String> {
         parse(&text.split_whitespace().collect::<Vec<_>>()).ok_or_else(|| {
-            format!("`{text}` is no goal; goals look like `c1 has tea`, `slot 2 is tea` or `p1 is dead`")
+            format!(
+                "`{text}` is not a valid goal; goals look like `c1 has tea`, `slot 2 is tea` or `p1 is dead`"
+            )
         })
     }
 }

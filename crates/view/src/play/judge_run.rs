@@ -104,7 +104,7 @@ pub(super) fn draw(trace: &Trace, step: usize) -> Result<Run, String> {
     let is_known =
         |visit: &Visit| (1..=2).contains(&visit.proposer) && (1..=trace.acceptors).contains(&visit.acceptor);
     if !(1..=7).contains(&trace.acceptors) || !trace.visits.iter().all(is_known) {
-        return Err("this run is damaged: let the judge show it again".into());
+        return Err("this recorded run is corrupt; run `synod-view judge --show` again".into());
     }
     let slots: BTreeSet<u64> =
         trace.visits.iter().filter_map(Visit::vote).map(|vote| vote.slot).chain([1]).collect();

@@ -132,7 +132,7 @@ pub(super) fn node_label(sandbox: &Sandbox, node: NodeId, state: &str) -> String
             };
             match sandbox.waits_for(node).filter(|_| sandbox.cast().two_phase) {
                 _ if head.formation.cluster().is_none() => "**empty disk**, takes no part".to_string(),
-                _ if !sandbox.is_member(node) => "**new disk**, no member yet".to_string(),
+                _ if !sandbox.is_member(node) => "**new disk**, not a member".to_string(),
                 Some(ballot) => format!("said yes; **waits for {}**", ballot.proposer),
                 None if sandbox.cast().two_phase => "is free".to_string(),
                 None if head.promised.is_none() => "has made no promise".to_string(),

@@ -159,7 +159,7 @@ impl Part {
         let kept = self.right.iter().chain(&self.wrong).filter_map(|answer| answer.keep);
         if kept.chain([self.begin(), self.fixed()]).any(|moments| moments > self.script.len()) {
             return Err(format!(
-                "`begin`, `fixed` and `keep` count moments of the script, which has {}",
+                "`begin`, `fixed` and `keep` must not exceed the number of moments in the script, which has {}",
                 self.script.len()
             ));
         }
@@ -244,7 +244,8 @@ impl Part {
         let fixed = self.fixed();
         if moments.iter().zip(&self.script[..fixed]).any(|(played, story)| played != story) {
             return State::Missed.because(format!(
-                "This is another story: the task begins after moment {fixed} of ours. Play on, or start over."
+                "You changed the lesson's setup: the task begins after moment {fixed}. Keep playing, or \
+                 start over."
             ));
         }
         if moments.len() <= self.begin() && self.script.starts_with(moments) {

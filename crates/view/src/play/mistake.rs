@@ -26,7 +26,8 @@ impl TryFrom<String> for Mistake {
             }
             Some((who @ NodeId::Acceptor(_), "saves nothing")) => Ok(Mistake::Forgets(who)),
             _ => Err(format!(
-                "`{text}` is no mistake; there are `p1 takes the lowest proposal` and `a2 saves nothing`"
+                "`{text}` is not a known mistake; mistakes look like `p1 takes the lowest proposal` or `a2 \
+                    saves nothing`"
             )),
         }
     }

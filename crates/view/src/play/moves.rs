@@ -79,7 +79,7 @@ pub(crate) enum Move {
 
 /// A text that is no move.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no move; moves look like `p1-a2`, `p1-a2x`, `kill-a2`, `wait-p1` or `put-c1-tea`")]
+#[error("`{0}` is not a valid move; moves look like `p1-a2`, `p1-a2x`, `kill-a2`, `wait-p1` or `put-c1-tea`")]
 pub(crate) struct InvalidMove(String);
 
 impl fmt::Display for Move {

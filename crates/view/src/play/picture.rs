@@ -266,7 +266,7 @@ fn actions(sandbox: &Sandbox, node: NodeId, state: &str) -> Vec<Action> {
     }
     match state {
         "dead" => add("Start".to_string(), format!("start-{node}")),
-        "paused" => add("Let it go on".to_string(), format!("resume-{node}")),
+        "paused" => add("Resume it".to_string(), format!("resume-{node}")),
         _ => {
             add("Let time pass for it".to_string(), format!("wait-{node}"));
             if sandbox.is_follower(node) {

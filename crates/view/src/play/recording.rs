@@ -65,13 +65,13 @@ struct Script<'a> {
 /// Opens a saved minute, or says why that can't be.
 pub(crate) fn open(file: &[u8]) -> Result<Recording, String> {
     let file: File = serde_json::from_slice(file).map_err(|error| {
-        format!("This file isn't a saved minute of Synod, or it is damaged. Save the minute again. ({error})")
+        format!("This file isn't a saved minute of Synod, or it is corrupt. Save the minute again. ({error})")
     })?;
     if file.synod_recording != FORMAT {
         return Err("Another release of Synod saved this minute. Open it with that release.".to_string());
     }
     if !file.minute.nodes.iter().any(|node| matches!(node, NodeId::Acceptor(_))) {
-        return Err("This file names no acceptors: it is damaged. Save the minute again.".to_string());
+        return Err("This file is corrupt: it names no acceptors. Save the minute again.".to_string());
     }
     Ok(Recording::new(&file.minute))
 }

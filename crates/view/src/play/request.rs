@@ -57,8 +57,8 @@ pub struct PlayResponse {
 /// Plays a scenario from its start.
 pub fn answer(request: PlayRequest) -> Result<PlayResponse, String> {
     if let Some(run) = &request.run {
-        let trace: Trace =
-            serde_json::from_str(run).map_err(|error| format!("this is no run of the judge: {error}"))?;
+        let trace: Trace = serde_json::from_str(run)
+            .map_err(|error| format!("can't parse the judge's recorded run: {error}"))?;
         let step = request.step.unwrap_or(1).min(trace.steps.len());
         let run = super::judge_run::draw(&trace, step)?;
         return Ok(PlayResponse {
@@ -86,7 +86,8 @@ pub fn answer(request: PlayRequest) -> Result<PlayResponse, String> {
         .as_ref()
         .map(|lesson| lesson.parts.get(request.part).ok_or("the lesson has no such part"))
         .transpose()?;
-    let cast = part.map(|part| part.cast).or(request.cast).ok_or("a stage needs a lesson or a cast")?;
+    let cast =
+        part.map(|part| part.cast).or(request.cast).ok_or("the request names neither a lesson nor a cast")?;
     cast.check()?;
     let mistake = part.and_then(|part| part.mistake);
     // Two runs share only the moves of the story.

@@ -86,7 +86,8 @@ fn check_goal(sandbox: &Sandbox, goal: &Goal) -> Verdict {
                 let is_new = sandbox.lanes().promises.get(acceptor).into_iter().flatten().any(|(_, ballot)| ballot.is_none());
                 met_if(is_new && sandbox.is_member(*acceptor), format!("No majority has accepted a new disk of {acceptor}."))
             }
-            Goal::Dead(node) => met_if(!sandbox.runs(*node), format!("{node} lives, and must be dead for this task.")),
+            Goal::Dead(node) => met_if(!sandbox.runs(*node), format!("{node} is running, but must be dead \
+                for this task.")),
             Goal::Broken => sandbox.broken().map_or(State::Open.because("No slot has two values."), |how| State::Met.because(how)),
         }
 }
@@ -107,7 +108,7 @@ fn check_slot(sandbox: &Sandbox, slot: Slot, drink: &str, at: Option<&str>) -> V
     match sandbox.why_cannot_win(slot, ballot) {
         _ if sandbox.is_won(slot, ballot) => State::Met.because(format!("{votes}.")),
         Some(why) => State::Missed.because(format!("Proposal {ballot} is preempted: {votes}, but {why}.")),
-        None => State::Open.because(format!("That is no majority yet: {votes}.")),
+        None => State::Open.because(format!("That is not a majority yet: {votes}.")),
     }
 }
 
@@ -156,7 +157,7 @@ fn check_read(sandbox: &Sandbox, client: NodeId, drink: &str, learner: NodeId, i
         Some((read, got)) if read.is_peek && !is_peek && got == drink => State::Wrong.because(format!(
             "That was luck: {learner} asked no acceptor. Ask so that no old answer is allowed."
         )),
-        _ => State::Open.because(format!("{client} has still to ask {learner}.")),
+        _ => State::Open.because(format!("{client} still has to ask {learner}.")),
     }
 }
 

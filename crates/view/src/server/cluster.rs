@@ -49,7 +49,11 @@ impl Site {
             return json(StatusCode::BAD_REQUEST, body(request).await.and_then(|file| play::open(&file)));
         }
         let Some(live) = self.live.clone() else {
-            return refuse(StatusCode::NOT_FOUND, "no cluster is watched here");
+            return refuse(
+                StatusCode::NOT_FOUND,
+                "this server isn't watching a cluster; use `synod-view \
+                live` or `synod-view demo`",
+            );
         };
         if !self.has_token(&request) {
             return refuse(StatusCode::FORBIDDEN, "open the address that synod-view printed, with its token");

@@ -140,7 +140,7 @@ impl Sandbox {
             (envelope.message.clone(), envelope.summary, envelope.drinks.clone(), envelope.sent);
 
         if self.processes.get(&to).is_some_and(|process| process.is_paused) && delivery != Delivery::Lost {
-            return Err(format!("{to} is paused; let it go on first"));
+            return Err(format!("{to} is paused; resume it first"));
         }
         if delivery == Delivery::Lost {
             self.envelopes[index].end = Some((self.at, Fate::Lost));
@@ -219,7 +219,7 @@ impl Sandbox {
 
     fn on_kill(&mut self, node: NodeId) -> Result<Moment, String> {
         if !self.runs(node) {
-            return Err(format!("{node} is dead already"));
+            return Err(format!("{node} is already dead"));
         }
         self.kill(node);
         let at = self.at;
@@ -233,7 +233,9 @@ impl Sandbox {
             _ if self.mistake == Some(Mistake::Forgets(node)) => {
                 "It has saved nothing: its promise and its accepted proposals are gone."
             }
-            NodeId::Acceptor(_) if !self.is_member(node) => "It was no member, so no majority counted on it.",
+            NodeId::Acceptor(_) if !self.is_member(node) => {
+                "It wasn't a member, so no majority counted on it."
+            }
             NodeId::Acceptor(_) if self.cast.two_phase => "A participant keeps its yes on its disk.",
             NodeId::Acceptor(_) => {
                 "An acceptor keeps its promise and its accepted proposals in stable storage."
@@ -252,7 +254,7 @@ impl Sandbox {
 
     fn on_start(&mut self, node: NodeId) -> Result<Moment, String> {
         if self.runs(node) {
-            return Err(format!("{node} runs already"));
+            return Err(format!("{node} is already running"));
         }
         self.start(node);
         self.record_downtime(node, false);
@@ -290,9 +292,9 @@ impl Sandbox {
         let explanation = match pause {
             true => Explanation::new(
                 format!("{node} is paused."),
-                "It doesn't know. When it goes on, it believes what it believed before.",
+                "It doesn't know. When it resumes, it believes what it believed before.",
             ),
-            false => Explanation::new(format!("{node} goes on."), "For it, no time has passed."),
+            false => Explanation::new(format!("{node} resumes."), "For it, no time has passed."),
         };
         Ok(Moment::new(node, if pause { Mark::Fault } else { Mark::Plain }, explanation))
     }
@@ -344,7 +346,7 @@ impl Sandbox {
         let formation = process.disk.as_ref().map(|disk| disk.0.head().formation.clone());
         let disk = match formation {
             Some(Formation::Open { disk, .. }) if now.is_member((acceptor, disk)) => {
-                return Err(format!("{node} takes part already"));
+                return Err(format!("{node} is already a member"));
             }
             Some(Formation::Open { disk, .. }) => disk,
             _ => {
@@ -373,7 +375,7 @@ impl Sandbox {
 
         let explanation = match answer {
             _ if self.rosters().now.is_member((acceptor, disk)) => Explanation::new(
-                format!("{node} is replaced: its new disk is a member, and its old one counts no more."),
+                format!("{node} is replaced: its new disk is a member, and its old one no longer counts."),
                 "A majority has accepted these members. It held everything that was chosen.",
             ),
             ReconfigReply::UnderWay(progress) if progress.slots > 0 || !progress.silent.is_empty() => {
@@ -388,10 +390,10 @@ impl Sandbox {
             ),
             ReconfigReply::NotLeading { .. } => Explanation::new(
                 "Nobody leads, so nobody can replace it.",
-                "Let a proposer lead first: time passes for it.",
+                "Let time pass for a proposer first, so that it becomes the leader.",
             ),
             ReconfigReply::Other(_) => Explanation::new(
-                "The leader still works on other members.",
+                "The leader is still busy with another membership change.",
                 "One change at a time. Let its messages arrive, then ask again.",
             ),
             ReconfigReply::Refused { why } => Explanation::new(format!("{node} can't be replaced."), why),
@@ -436,12 +438,12 @@ impl Sandbox {
 
     fn on_cut(&mut self, one: NodeId, other: NodeId) -> Result<Moment, String> {
         if one == other || !self.cuts.insert((one.min(other), one.max(other))) {
-            return Err("nothing there to cut".to_string());
+            return Err("that connection is already cut, or doesn't exist".to_string());
         }
         self.link(one, other, false);
         self.deliver_background();
         let explanation = Explanation::new(
-            format!("Nothing gets from {one} to {other} any more, nor back."),
+            format!("{one} and {other} can no longer reach each other."),
             "Both run. Each of them may believe that the other is dead.",
         );
         Ok(Moment::new(one, Mark::Fault, explanation))
@@ -449,7 +451,7 @@ impl Sandbox {
 
     fn on_mend(&mut self, one: NodeId, other: NodeId) -> Result<Moment, String> {
         if !self.cuts.remove(&(one.min(other), one.max(other))) {
-            return Err("nothing is cut there".to_string());
+            return Err("that connection isn't cut".to_string());
         }
         if self.runs(one) && self.runs(other) && self.are_peers(one, other) {
             self.link(one, other, true);
@@ -504,7 +506,9 @@ impl Sandbox {
     fn on_wait(&mut self, node: NodeId) -> Result<Moment, String> {
         if let Some(client) = self.clients.get_mut(&node) {
             let sent = client.wait();
-            let Some((to, _)) = sent.first() else { return Err(format!("{node} waits for nothing")) };
+            let Some((to, _)) = sent.first() else {
+                return Err(format!("{node} isn't waiting for an answer"));
+            };
             let explanation = Explanation::new(
                 format!("{node} has waited long enough, and asks {to}."),
                 match self.cast.two_phase {
@@ -547,7 +551,7 @@ impl Sandbox {
     /// heard from a leader, the proposer's pre-vote therefore fails.
     fn on_probe(&mut self, node: NodeId) -> Result<Moment, String> {
         if !self.is_follower(node) || !self.runs(node) || self.processes[&node].is_paused {
-            return Err(format!("{node} doesn't watch for a leader"));
+            return Err(format!("{node} can't ask who leads: only a running proposer that doesn't lead can"));
         }
         let (before, first) = (self.status(node), self.envelopes.len());
         self.advance_clock(node, first);

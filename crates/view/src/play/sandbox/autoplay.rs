@@ -26,7 +26,7 @@ impl Sandbox {
     pub(crate) fn viable_proposers(&self) -> Result<Vec<NodeId>, String> {
         let mut proposers: Vec<NodeId> = self.all_up(|node| matches!(node, NodeId::Proposer(_))).collect();
         if proposers.is_empty() {
-            return Err("No proposer runs.".into());
+            return Err("No proposer is running.".into());
         }
         if self.cast.two_phase {
             return Ok(proposers);
@@ -44,8 +44,10 @@ impl Sandbox {
             ));
         }
 
-        let attached_learner =
-            self.attached_learner().map(NodeId::from).ok_or("No learner runs, so nobody answers clients.")?;
+        let attached_learner = self
+            .attached_learner()
+            .map(NodeId::from)
+            .ok_or("No learner is running, so nobody answers clients.")?;
         if !self.is_up(attached_learner) {
             return Err(format!("Clients wait for {attached_learner}, which is paused."));
         }
@@ -53,7 +55,7 @@ impl Sandbox {
             |node: NodeId| voters.iter().filter(|voter| !self.is_cut(node, **voter)).count() >= needed;
         if !reaches(attached_learner) {
             return Err(format!(
-                "{attached_learner} is cut off: it reaches no {needed} acceptors that take part."
+                "{attached_learner} is cut off: it reaches fewer than {needed} acceptors that can take part."
             ));
         }
 

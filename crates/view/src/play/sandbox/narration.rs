@@ -318,7 +318,7 @@ fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotR
     let may = format!("Phase 2b. It has promised no number above {ballot}.");
     let why = match sandbox.why_cannot_win(slots.last, ballot) {
         _ if !sandbox.is_member(*to) => {
-            "Its new disk is no member yet, so it counts in no majority.".to_string()
+            "Its new disk isn't a member yet, so it doesn't count towards a majority.".to_string()
         }
         _ if sandbox.chosen().contains_key(&slots.last) => {
             format!("{may} {}", sandbox.describe_slot(slots.last))

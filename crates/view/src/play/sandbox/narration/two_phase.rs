@@ -130,7 +130,7 @@ pub(crate) fn wait(sandbox: &Sandbox, node: NodeId, sent: &Range<usize>) -> Mome
     }
     let explanation = match sandbox.waits_for(node) {
         Some(ballot) => Explanation::new(
-            format!("{node} waits on."),
+            format!("{node} keeps waiting."),
             format!(
                 "It has said yes to {}, so it may not decide alone: others may have been told to do it.",
                 ballot.proposer
