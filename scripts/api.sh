@@ -6,7 +6,7 @@ set -euo pipefail
 shopt -s inherit_errexit
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-release=${1:?which release? Name its commit}
+release=${1:?usage: scripts/api.sh RELEASE_COMMIT}
 target=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")
 work=$target/api
 mkdir -p "$work"

@@ -14,5 +14,5 @@ unset SYNOD_TEST_MINUTES
 ulimit -S -d $((gibibytes << 20)) 2>/dev/null
 timeout --foreground --kill-after 10 "${minutes}m" "$@"
 code=$?
-[ $code != 124 ] || echo "${1##*/} was ended after $minutes minutes: a test hangs, or needs more SYNOD_TEST_MINUTES" >&2
+[ $code != 124 ] || echo "${1##*/} timed out after $minutes minutes; if no test hangs, raise SYNOD_TEST_MINUTES" >&2
 exit $code

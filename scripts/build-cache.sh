@@ -8,7 +8,7 @@
 set -euo pipefail
 shopt -s nullglob
 
-cache=${1:?which directory?}
+cache=${1:?the first argument must be the cache directory}
 max_gib=${SYNOD_CACHE_GIB:-24}
 if [[ ! $max_gib =~ ^(0|[1-9][0-9]{0,5})$ ]]; then
     echo "SYNOD_CACHE_GIB is '$max_gib'; set it to a whole number of GiB, or to 0 to keep nothing" >&2

@@ -5,7 +5,7 @@
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-profile=${1:?which profile: quick, dev or release?}
+profile=${1:?the first argument must be a profile: quick, dev or release}
 shift
 
 if ! command -v cargo >/dev/null; then

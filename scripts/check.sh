@@ -49,7 +49,7 @@ prepare_processes() {
     fi
     if ! command -v openssl >/dev/null || ! command -v curl >/dev/null; then
         say "no openssl or curl for the tests of etcd's flags and certificates: installing them"
-        install openssl curl || say "they could not be installed: these tests will be skipped, or fail in CI"
+        install openssl curl || say "openssl and curl could not be installed: these tests will be skipped, or fail in CI"
     fi
     if ! command -v promtool >/dev/null; then
         say "no promtool to check alerts with: installing Prometheus"
@@ -63,7 +63,7 @@ prepare() {
         say "no C linker: installing gcc"
         install gcc libc6-dev || fail "gcc could not be installed: install gcc or clang, then run this again"
     fi
-    command -v cargo >/dev/null || fail "no cargo: install Rust (https://rustup.rs), then run this again"
+    command -v cargo >/dev/null || fail "cargo not found: install Rust (https://rustup.rs), then run this again"
     local component
     for component in rustfmt clippy; do
         if ! cargo "${component/rustfmt/fmt}" --version >/dev/null 2>&1; then

@@ -36,7 +36,7 @@ start() {
     "$bin/$@" --data-dir "$work/data" >"$work/server.log" 2>&1 &
     server=$!
     until grep -q "^ready to serve" "$work/server.log"; do
-        kill -0 "$server" 2>/dev/null || fail "the cluster doesn't start; $work/server.log tells why"
+        kill -0 "$server" 2>/dev/null || fail "the cluster failed to start; see $work/server.log"
         sleep 0.05
     done
 }
@@ -175,7 +175,7 @@ moving() {
 soon() {
     local end=$((SECONDS + 90))
     until "$@"; do
-        [ $SECONDS -lt $end ] || { stop; fail "in 90 s never came: $*; $work has the logs"; }
+        [ $SECONDS -lt $end ] || { stop; fail "timed out after 90 s waiting for: $*; $work has the logs"; }
         sleep 0.2
     done
 }
@@ -227,7 +227,7 @@ kill_proposer() {
 patroni() {
     local pg as=() number folder=$work/patroni
     pg=$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | tail -1)
-    [ -n "$pg" ] || fail "install Debian's package postgresql"
+    [ -n "$pg" ] || fail "PostgreSQL not found; install Debian's package postgresql"
     # PostgreSQL refuses to run as root.
     [ "$(id -u)" != 0 ] || as=(setpriv --reuid postgres --regid postgres --clear-groups)
     python_packages 'patroni[etcd3]' 'psycopg2-binary'
@@ -268,7 +268,7 @@ END
     # Longer than Patroni's own lease.
     while [ $SECONDS -lt $end ]; do
         [ $((rows % 40)) != 0 ] || kill_proposer
-        ask "$leader" "insert into t values ($rows)" || { stop; fail "patroni: PostgreSQL took no write; $folder has its logs"; }
+        ask "$leader" "insert into t values ($rows)" || { stop; fail "patroni: a write to PostgreSQL failed; $folder has its logs"; }
         rows=$((rows + 1))
         sleep 0.05
     done
@@ -341,7 +341,7 @@ END
     start_api 2379
     result=$(python3 "$root/scripts/etcd-kubernetes.py" check "$folder/acknowledged") || fail "kubernetes: $folder has the logs"
     stop
-    echo "kubernetes: after a move from etcd, $result; Synod's processes were killed $killed times"
+    echo "kubernetes: after migrating from etcd, $result; Synod's processes were killed $killed times"
 }
 
 run() {

@@ -30,7 +30,7 @@ if [ "${1:-}" != --inside ]; then
     for tool in "${tools[@]}"; do command -v "$tool" >/dev/null || fail "$tool isn't in PATH"; done
     own=(unshare --mount --net --pid --fork --kill-child --mount-proc)
     [ "$(id -u)" = 0 ] || own+=(--user --map-root-user)
-    "${own[@]}" true 2>/dev/null || fail "this system lets no user make network namespaces (unshare); a virtual machine does"
+    "${own[@]}" true 2>/dev/null || fail "cannot create a network namespace with unshare; run this in a virtual machine"
     server=${SERVER:-$("$root/scripts/build.sh" release synod-server)/synod-server}
     status=0
     for name; do

@@ -16,7 +16,7 @@ if [ "${1:-}" != --inside ]; then
     [ -r "$1" ] || fail "cannot read the cluster file $1"
     own=(unshare --mount --net --pid --fork --kill-child --mount-proc)
     [ "$(id -u)" = 0 ] || own+=(--user --map-root-user)
-    "${own[@]}" true 2>/dev/null || fail "this system lets nobody make networks of his own (unshare); a virtual machine does"
+    "${own[@]}" true 2>/dev/null || fail "cannot create a network namespace with unshare; run this in a virtual machine"
     exec "${own[@]}" "$0" --inside "$@"
 fi
 
@@ -27,7 +27,7 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 data=$target/hosts
 export PATH="$PATH:$target/release" SYNOD_CLUSTER="$file"
-command -v synod synod-supervisor >/dev/null || fail "Synod's programs aren't there; build them: cargo build --release"
+command -v synod synod-supervisor >/dev/null || fail "Synod's programs were not found; build them with: cargo build --release"
 rm -rf "$data"
 mkdir -p "$data"
 
@@ -58,14 +58,14 @@ while read -r id host; do
         >"$data/$host.log" 2>&1 </dev/null &
 done <<<"$hosts"
 until synod status >"$data/status" 2>&1 && ! grep -q 'none answers' "$data/status" && synod list --limit 1 >/dev/null 2>&1; do
-    [ $SECONDS -lt 60 ] || fail "the cluster doesn't work after a minute. $(cat "$data/status")
+    [ $SECONDS -lt 60 ] || fail "the cluster isn't ready after a minute. $(cat "$data/status")
 The hosts say: $(tail -n 3 "$data"/*.log)"
     sleep 0.2
 done
 
 if [ $# = 0 ]; then
     cat "$data/status"
-    echo "You are on another host of this network. Try: synod put greeting hello. \`exit\` ends everything."
+    echo "You are on another host of this network. Try: synod put greeting hello. \`exit\` stops the cluster."
     set -- "${SHELL:-bash}"
 fi
 # Not exec: when this script ends, so does everything that it has started.

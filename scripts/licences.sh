@@ -5,7 +5,7 @@
 set -euo pipefail
 shopt -s nullglob
 
-out=$(realpath -m "${1:?which directory gets the texts?}")
+out=$(realpath -m "${1:?the first argument must be the output directory}")
 shift
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 mkdir -p "$out"
@@ -49,7 +49,7 @@ copy_installed() {
             cp -rL --no-preserve=mode "$path" "$out/$1"
         fi
     done
-    [ -d "$out/$1" ] || echo "licences.sh: this system lacks the licence of $1: add it before you pass the programs on" >&2
+    [ -d "$out/$1" ] || echo "licences.sh: this system lacks the licence of $1: add it before you distribute the programs" >&2
     echo "$1 $2" >>"$out/INDEX"
 }
 

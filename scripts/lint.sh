@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-commit=${1:?which commit has the files that are left out?}
+commit=${1:?the first argument must be the commit whose files are exempt from linting}
 old=$(git -c core.quotePath=false ls-tree -r --name-only "$commit")
 shell=() go=() python=() typed=()
 while IFS= read -r file; do

@@ -32,7 +32,7 @@ export SYNOD_CLUSTER=$data/cluster.toml SYNOD_INSECURE=true
 await() {
     local end=$((SECONDS + 30 + keys / 25 / mbit))
     until "$@" >/dev/null 2>&1; do
-        [ $SECONDS -lt $end ] || fail "waited in vain for: $*; the logs are in $data"
+        [ $SECONDS -lt $end ] || fail "timed out waiting for: $*; the logs are in $data"
         sleep 0.05
     done
 }

@@ -22,7 +22,7 @@ trap 'exec 2> /dev/null; jobs -pr | xargs -r kill -KILL; wait; rm -rf "$dir"/dat
 fail() { echo "failed: $*; the logs are in $dir"; exit 1; }
 within_a_minute() {
     local end=$((SECONDS + 60))
-    until "$@" &> /dev/null; do ((SECONDS < end)) || fail "this never succeeds: $*"; sleep 0.5; done
+    until "$@" &> /dev/null; do ((SECONDS < end)) || fail "timed out waiting for: $*"; sleep 0.5; done
 }
 all_on_disk() { (($("$synod" status --output json | grep -Eo '"engine": ?"disk"' | wc -l) == count)); }
 all_watched() { (($(grep -c loaded/ "$dir/watch") == megabytes / 10)); }
@@ -62,16 +62,16 @@ within_a_minute all_on_disk
 kill "$workload"
 wait "$workload" || fail "the workload: $(< "$dir/workload")"
 cat "$dir/workload"
-grep -q ' ok, 0 failed, 0 unknown' "$dir/workload" || fail "calls of the workload have failed"
+grep -q ' ok, 0 failed, 0 unknown' "$dir/workload" || fail "some requests of the workload failed"
 
 touch "$dir/over"
 wait "$holder" || fail "the lock was lost: $(< "$dir/lock")"
 within_a_minute all_watched
 for ((n = 1; n <= megabytes; n += megabytes / 30 + 1)); do
-    "$synod" get --output raw "big/$n" | cmp -s -n 1000000 - <(value "$n") || fail "big/$n doesn't read back"
+    "$synod" get --output raw "big/$n" | cmp -s -n 1000000 - <(value "$n") || fail "big/$n is missing or has the wrong value"
 done
 within_a_minute "$synod" status --check
 for pid in "${servers[@]}" "$watcher"; do kill -0 "$pid" || fail "a process has died"; done
 
 grep -hE 'switching to the disk engine,|started applying the log.*disk' "$dir"/server*.log | sort
-echo "$count servers with $mebibytes MiB each hold $megabytes MB: no process has died, and no call has failed; the logs are in $dir"
+echo "$count servers with $mebibytes MiB each hold $megabytes MB: no process has died, and no request has failed; the logs are in $dir"

@@ -55,4 +55,4 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 RUST
 cargo run --quiet
-echo "${#packages[@]} packages are in $out, and their client puts and gets"
+echo "${#packages[@]} packages are in $out, and a client built from them passed a put and a get"

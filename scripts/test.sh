@@ -53,5 +53,5 @@ run "real daemons, killed under load" --test=process --
 run "the simulator, with seeds 1 to $SYNOD_SIMULATION_SEEDS" --test=simulation -- s1_to_s12_
 run "the model checker: agreement in 2.9 million states, crashes and reads; about a minute" \
     --lib -- --include-ignored "${proofs[@]}"
-echo "$verdict: $(total 4) tests passed, $(total 6) failed, $(total 8) skipped, in $SECONDS s; all the others: cargo test --workspace"
+echo "$verdict: $(total 4) tests passed, $(total 6) failed, $(total 8) skipped, in $SECONDS s; to run the full suite: cargo test --workspace"
 [ $verdict = ok ]

@@ -43,6 +43,8 @@ pub fn remove_data_on_success<T>(outcome: Result<T>, dir: &Path) -> Result<T> {
             std::fs::remove_dir_all(dir).with_context(|| format!("cannot remove {}", dir.display()))?;
             Ok(outcome)
         }
-        Err(error) => Err(error.context(format!("logs and data are in {}", dir.display()))),
+        Err(error) => {
+            Err(error.context(format!("the measurement failed (logs and data are in {})", dir.display())))
+        }
     }
 }

@@ -11,40 +11,40 @@ use synod_bench::experiment::request_cost;
 use synod_bench::experiment::throughput::Baseline;
 use synod_console::duration;
 
-/// Measures a Synod cluster on this host: speed, latency, and what a call costs
+/// Measure the throughput, latency and cost per request of a Synod cluster on this host
 #[derive(Debug, Parser)]
 #[command(name = "synod-bench", version, after_help = AFTER_HELP)]
 #[command(group = ArgGroup::new("question").args(["everything", "join", "growth", "overload", "gap", "members", "count", "large", "greedy", "costs"]))]
 pub(crate) struct Flags {
-    /// Kinds of calls; several give several cases
+    /// Request types. Each value in the list is a separate case
     #[arg(long = "case", value_enum, value_delimiter = ',', default_value = "puts")]
     pub(crate) cases: Vec<RequestKind>,
-    /// Calls in flight; several give several cases
+    /// Number of concurrent requests. Each value in the list is a separate case
     #[arg(long, value_delimiter = ',', default_value = "1,64,256,1024", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) in_flight: Vec<u32>,
-    /// Bytes per value; several give several cases
+    /// Value size in bytes. Each value in the list is a separate case
     #[arg(long, value_delimiter = ',', default_value = "256", value_parser = clap::value_parser!(u32).range(0..=1_048_576))]
     pub(crate) value_bytes: Vec<u32>,
-    /// Acceptors, or members of etcd; several give several cases
+    /// Number of acceptors, or of etcd members. Each value in the list is a separate case
     #[arg(long, value_delimiter = ',', default_value = "5", value_parser = clap::value_parser!(u32).range(1..=9))]
     pub(crate) acceptors: Vec<u32>,
-    /// Learners; several give several cases [default: 2 with up to 3 acceptors, else 3; there are
-    /// always as many proposers]
+    /// Number of learners. Each value in the list is a separate case [default: 2 with up to 3
+    /// acceptors, otherwise 3]
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=9))]
     pub(crate) learners: Vec<u32>,
-    /// Where learners keep the keys
+    /// Storage engine of the learners
     #[arg(long, value_enum, default_value = "memory")]
     pub(crate) engine: Engine,
     /// Number of keys [default: 10000; with --growth 10000000]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) keys: Option<u32>,
-    /// Sessions with Synod that the callers share [default: one per 256 callers]
+    /// Number of Synod sessions that the clients share [default: one per 256 clients]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) sessions: Option<u32>,
-    /// Let Synod's callers speak etcd's protocol too, through a gateway
+    /// Send the requests to Synod through a gateway, using the etcd API
     #[arg(long, conflicts_with_all = ["join", "growth", "overload", "gap", "members"])]
     pub(crate) gateway: bool,
-    /// Connections to etcd or a gateway that callers share [default: one for 64, at least 4]
+    /// Number of connections to etcd or a gateway [default: one per 64 clients, at least 4]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) connections: Option<u32>,
     /// Measured seconds per round [default: 5], or for a phase of --join [default: 30]
@@ -65,27 +65,27 @@ pub(crate) struct Flags {
     /// Add one round per case that counts system calls and syncs, with perf or else strace
     #[arg(long)]
     pub(crate) system_calls: bool,
-    /// Measure many cases: all calls at 1 to 4,096 in flight, values of 16 bytes to 64 KiB, 3 and 5
-    /// acceptors, and gets with 1 to 3 learners; each varied alone
+    /// Measure many cases, varying one setting at a time: puts, gets and a mix with 1 to 4,096 in
+    /// flight, values of 16 bytes to 64 KiB, 3 and 5 acceptors, and gets with 1 to 3 learners
     #[arg(long, conflicts_with_all = ["cases", "in_flight", "value_bytes", "acceptors", "learners"])]
     pub(crate) everything: bool,
-    /// Instead: measure how long a learner with --keys keys takes to serve again, and how much puts
-    /// slow down when one joins with an empty directory
+    /// Measure how long a learner with --keys keys takes to restart, and how much puts slow down
+    /// when one joins with an empty directory
     #[arg(long, conflicts_with_all = ["against", "json", "cases", "rounds"])]
     pub(crate) join: bool,
-    /// Instead: measure the disk engine with --keys keys, and a tenth of their size as memory:
-    /// calls, a backup, a restart, a large delete, a join
+    /// Measure requests, a backup, a restart, a large delete and a join on the disk engine, with
+    /// --keys keys and memory for a tenth of them
     #[arg(long, requires = "keys", conflicts_with_all = ["against", "json", "cases", "rounds", "engine", "gateway"])]
     pub(crate) large: bool,
-    /// Instead: measure the puts of an aged or degraded cluster, as a percentage of a fresh
+    /// Measure the puts of an aged or degraded cluster, as a percentage of a fresh
     /// cluster's; all conditions unless some are named
     #[arg(long, value_enum, value_name = "CONDITIONS", value_delimiter = ',', num_args = 0.., conflicts_with_all = ["against", "cases"])]
     pub(crate) growth: Option<Vec<Condition>>,
-    /// Instead: measure an ordinary client's latency beside a noisy neighbour; all kinds unless
+    /// Measure an ordinary client's latency beside a noisy neighbour; all kinds unless
     /// some are named
     #[arg(long, value_enum, value_name = "KINDS", value_delimiter = ',', num_args = 0.., conflicts_with_all = ["against", "json", "cases", "rounds", "gateway"])]
     pub(crate) greedy: Option<Vec<NeighbourLoad>>,
-    /// Instead: measure one member's CPU time per request at two sizes, with both engines and with
+    /// Measure one member's CPU time per request at two sizes, with both engines and with
     /// `etcd` from PATH; all shapes unless some are named
     #[arg(long, value_name = "SHAPES", value_delimiter = ',', num_args = 0.., value_parser = PossibleValuesParser::new(request_cost::names()), conflicts_with_all = ["against", "cases", "rounds", "seconds", "in_flight", "value_bytes", "acceptors", "learners", "engine", "keys", "gateway"])]
     pub(crate) costs: Option<Vec<String>>,
@@ -95,25 +95,26 @@ pub(crate) struct Flags {
     /// Minutes of puts before --growth time is measured
     #[arg(long, default_value_t = 5, value_parser = duration::minutes(0..))]
     pub(crate) minutes: u64,
-    /// Instead: offer an open-loop load of puts, at these multiples of the closed-loop throughput
+    /// Offer an open-loop load of puts, at these multiples of the closed-loop throughput
     #[arg(long, value_name = "FACTORS", value_delimiter = ',', num_args = 0.., default_missing_value = "0.5,1,3", conflicts_with_all = ["against", "cases", "rounds"])]
     pub(crate) overload: Option<Vec<f64>>,
-    /// Milliseconds that a call may take in --overload
+    /// Request timeout for --overload, in milliseconds
     #[arg(long, default_value_t = 5_000, value_parser = duration::millis(1..))]
     pub(crate) deadline_ms: u64,
-    /// Instead: measure the failover time, in which no put succeeds, over this many kills of the
+    /// Measure the failover time, in which no put succeeds, over this many kills of the
     /// leader
     #[arg(long, value_name = "KILLS", num_args = 0..=1, default_missing_value = "10", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["cases", "rounds"])]
     pub(crate) gap: Option<u32>,
-    /// Instead: measure the impact of reconfiguration on puts, while all members are replaced and
+    /// Measure the impact of reconfiguration on puts, while all members are replaced and
     /// moved
     #[arg(long, conflicts_with_all = ["against", "cases", "rounds"])]
     pub(crate) members: bool,
-    /// Instead: count instructions and allocations for a put and a get, by role, beside those of
-    /// commit 0ec2317; needs valgrind
+    /// Count each role's instructions and allocations for a put and a get, and compare them with
+    /// commit 0ec2317. Needs valgrind
     #[arg(long, conflicts_with_all = ["against", "cases", "rounds", "in_flight", "value_bytes", "acceptors", "learners", "engine", "keys", "gateway"])]
     pub(crate) count: bool,
-    /// With --join: fail if puts fall by more than so many percent while a learner joins, or after
+    /// With --join: fail if the put rate falls by more than this percentage during or after the
+    /// join
     #[arg(long, value_name = "PERCENT", requires = "join", value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) most_dip: Option<u8>,
     /// Print only one JSON object per case on standard output
@@ -136,8 +137,10 @@ pub(crate) struct Flags {
     pub(crate) cluster: Option<PathBuf>,
 }
 
-const AFTER_HELP: &str = "Every round starts a new cluster, with data on the disk of --data-dir and every vote synced. Keys have 16 bytes.\nExit codes: 0 \
-                     measured, 1 not, 2 usage.";
+const AFTER_HELP: &str = "Every round starts a new cluster, with data on the disk of --data-dir and every vote synced. Keys \
+    have 16 bytes. By default, throughput and latency are measured. Options such as --join, --large or \
+    --gap select another experiment instead.\nExit codes: \
+    0 on success, 1 if the measurement failed, 2 for invalid arguments.";
 
 /// The system to compare with.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -123,7 +123,7 @@ pub async fn run(
         ended?;
     }
     let measured = lock(&recorder).measured.clone();
-    ensure!(measured.ok > 0, "no call was answered: {}", measured.first_failure.unwrap_or_default());
+    ensure!(measured.ok > 0, "no request was answered: {}", measured.first_failure.unwrap_or_default());
     Ok(measured)
 }
 

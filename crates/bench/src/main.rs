@@ -59,9 +59,8 @@ async fn run(flags: &Flags) -> Result<()> {
     if let Some(description) = &flags.bare {
         return synod_bench::system::bare::serve(description).await;
     }
-    let own = std::env::current_exe()
-        .context("cannot find this executable; name the daemons' directory with --bin-dir")?;
-    let own_dir = own.parent().context("this executable is in no directory")?;
+    let own = std::env::current_exe().context("cannot determine the path of this executable")?;
+    let own_dir = own.parent().context("the path of this executable has no parent directory")?;
     let bin_dir = flags.bin_dir.clone().unwrap_or_else(|| own_dir.to_path_buf());
     let data_dir = flags.data_dir.clone().unwrap_or_else(|| {
         let target = own_dir.parent().filter(|target| target.join("CACHEDIR.TAG").is_file());
@@ -84,7 +83,7 @@ async fn run(flags: &Flags) -> Result<()> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
-    bail!("stopped as asked")
+    bail!("interrupted by a signal")
 }
 
 async fn measure(flags: &Flags, dirs: (&Path, PathBuf)) -> Result<()> {
@@ -131,7 +130,7 @@ async fn measure(flags: &Flags, dirs: (&Path, PathBuf)) -> Result<()> {
 
 async fn run_build_comparison(flags: &Flags, other: &Path, (bin_dir, dir): (&Path, PathBuf)) -> Result<()> {
     let is_alone = flags.gap.is_none() && !flags.system_calls;
-    ensure!(is_alone, "--against DIR compares only calls: leave out --gap and --system-calls");
+    ensure!(is_alone, "--against DIR can't be combined with --gap or --system-calls");
     let builds = Builds::copy(bin_dir, &executables(other).await?, &dir)?;
     let compared = async {
         for case in if flags.everything { flags.everything() } else { flags.cases() } {

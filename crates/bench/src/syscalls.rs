@@ -68,7 +68,7 @@ impl SyscallCounter {
         }
         try_start(strace, parse_strace, file)
             .await?
-            .with_context(|| format!("neither works here: {REQUIREMENTS}"))
+            .with_context(|| format!("cannot count system calls: {REQUIREMENTS}"))
     }
 
     /// Ends counting, and returns the counts.
@@ -83,7 +83,7 @@ impl SyscallCounter {
             .with_context(|| format!("cannot read {}", self.file.display()))?;
         let counts = (self.parse)(&text);
         let counts = counts
-            .with_context(|| format!("the counter's output isn't understood: {text:?}; {REQUIREMENTS}"))?;
+            .with_context(|| format!("cannot parse the system call counts: {text:?}; {REQUIREMENTS}"))?;
         ensure!(counts.all > 0, "no system call was counted: {REQUIREMENTS}");
         Ok(counts)
     }

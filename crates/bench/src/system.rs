@@ -37,15 +37,19 @@ impl Service {
 
     /// A compare-and-swap: a transaction that overwrites `key` if it exists.
     pub(crate) async fn swap(&self, key: Bytes, value: Bytes) -> Result<()> {
-        let Service::Synod(client) = self else { bail!("`swaps` are measured with Synod alone") };
+        let Service::Synod(client) = self else {
+            bail!("--case swaps works only with Synod's native client")
+        };
         let exists = Predicate::Version(Comparison::Greater, 0);
         let txn = Txn::new().when(KeyRange::one(key.clone()), exists).then(Action::put(key, value));
-        ensure!(client.txn(txn).await?.value.held, "a key is gone");
+        ensure!(client.txn(txn).await?.value.held, "a key that the benchmark wrote is missing");
         Ok(())
     }
 
     pub(crate) async fn list(&self, first: Bytes) -> Result<()> {
-        let Service::Synod(client) = self else { bail!("`lists` are measured with Synod alone") };
+        let Service::Synod(client) = self else {
+            bail!("--case lists works only with Synod's native client")
+        };
         let mut list = client.list(KeyRange { first, end: None }).limit(LIST_LIMIT);
         while list.next().await?.is_some() {}
         Ok(())
@@ -55,7 +59,7 @@ impl Service {
         match self {
             Service::Synod(client) => Ok(client.get(key).await?.value),
             Service::Etcd(connection) => connection.get(key).await,
-            Service::Bare(_) => bail!("a bare pipeline has only puts"),
+            Service::Bare(_) => bail!("--against bare supports only puts"),
         }
     }
 }

@@ -103,7 +103,8 @@ fn dedup_gets(history: &History, key: &Key<'_>, items: Vec<Item>) -> Result<Vec<
             kept.push(item);
         } else if other.effect != item.effect {
             let pair = [&history.operations()[other.number], &history.operations()[item.number]];
-            let mut violation = order_violation(&pair, "another get at the same slot found something else");
+            let mut violation =
+                order_violation(&pair, "another get at the same slot found a different value");
             if let Rejected::Violation(violation) = &mut violation {
                 violation.left_out = key.numbers.len() - pair.len();
             }

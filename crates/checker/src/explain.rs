@@ -87,7 +87,7 @@ fn why<'a>(
     match others {
         [] => why_no_writer(operation, key_calls),
         [write] if before(write, reader) => {
-            let undone = if value.is_some() { "nothing put that after it" } else { "nothing undid it" };
+            let undone = if value.is_some() { "no later put wrote that value" } else { "nothing undid it" };
             format!("{} {comes_before}, and {undone}", operations[write.number].describe_call())
         }
         [first, second]
@@ -110,13 +110,13 @@ fn why_no_writer<'a>(operation: &Operation, key_calls: impl Iterator<Item = &'a 
     let mut reasons = Vec::new();
     let any_put = |write: &Operation| value.is_none() && matches!(write.call, Call::Put(_));
     for write in key_calls.filter(|write| writes(write, value) || any_put(write)) {
-        let why = if write.outcome == Outcome::Failed { "failed for certain" } else { "came only later" };
+        let why = if write.outcome == Outcome::Failed { "definitely failed" } else { "came later" };
         reasons.push(format!("{} {why}", write.describe_call()));
     }
     match reasons.as_slice() {
         [] => "no call ever had that effect".to_string(),
         minimal if minimal.len() <= MAX_WRITERS => minimal.join(" and "),
-        many => format!("all {} writes that could explain it failed for certain or came later", many.len()),
+        many => format!("all {} writes that could explain it definitely failed or came later", many.len()),
     }
 }
 

@@ -97,11 +97,11 @@ impl History {
             (Call::Get, Reply::Found(_)) => true,
             (Call::Put(_) | Call::Delete | Call::Get, _) => false,
         };
-        assert!(is_matching, "{reply:?} is no reply to {:?}", self.operations[id.0]);
+        assert!(is_matching, "{reply:?} is not a valid reply to {:?}", self.operations[id.0]);
         self.end(id, Outcome::Ok { reply, slot }, at);
     }
 
-    /// Records that a call failed for certain.
+    /// Records that a call definitely failed.
     ///
     /// # Panics
     /// If the call has ended before, or ends before it began.
@@ -120,7 +120,7 @@ impl History {
 
     fn end(&mut self, id: CallId, outcome: Outcome, at: u64) {
         let operation = &mut self.operations[id.0];
-        assert!(operation.returned_at.is_none(), "the call has ended before: {operation:?}");
+        assert!(operation.returned_at.is_none(), "the call has already ended: {operation:?}");
         assert!(operation.called_at <= at, "the call ends at {at}, before it began: {operation:?}");
         operation.returned_at = Some(at);
         operation.outcome = outcome;
@@ -172,7 +172,7 @@ impl Operation {
             Outcome::Ok { reply: Reply::Deleted { existed: false }, .. } => "found nothing there".to_string(),
             Outcome::Ok { reply: Reply::Found(Some(value)), .. } => format!("found {value:?}"),
             Outcome::Ok { reply: Reply::Found(None), .. } => "found nothing".to_string(),
-            Outcome::Failed => "failed for certain".to_string(),
+            Outcome::Failed => "definitely failed".to_string(),
             Outcome::Unknown => "outcome unknown".to_string(),
         }
     }

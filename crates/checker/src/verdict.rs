@@ -78,7 +78,7 @@ pub enum Rejected {
     #[error("{0}")]
     Violation(Box<Violation>),
     /// The search gave up.
-    #[error("gave up at key {:?} after {} partial orders: shown neither right nor wrong", .0.key, .0.steps)]
+    #[error("the check is inconclusive: it gave up at key {:?} after {} partial orders", .0.key, .0.steps)]
     Exhausted(Exhausted),
 }
 

@@ -69,7 +69,7 @@ impl TestCluster {
         let open = ports.values().map(|port| port.as_raw_fd().unsigned_abs()).max().unwrap_or(0);
         assert!(
             u64::from(open) + FILES_PER_MEMBER * ports.len() as u64 <= file_limit::connection_limit(),
-            "too many open files for another test cluster: raise the hard limit (ulimit -Hn), run fewer tests at once \
+            "too many open files for another test cluster\nhint: raise the hard limit (ulimit -Hn), run fewer tests at once \
              (--test-threads), or use a VirtualCluster, which needs none"
         );
 
@@ -103,7 +103,11 @@ impl TestCluster {
 
     /// A new client with the default deadline. Call this within a tokio runtime.
     pub fn client(&self) -> Client {
-        assert!(!host::is_virtual(), "no real port is reached beside a VirtualCluster: use another test");
+        assert!(
+            !host::is_virtual(),
+            "a TestCluster can't be used together with a VirtualCluster, which \
+            replaces the real network\nhint: move it into a separate test"
+        );
         Client::connect(self.cluster.clone(), Options::default())
     }
 

@@ -197,10 +197,13 @@ impl VirtualCluster {
     fn check_started<T>(&self, result: Result<T, impl std::fmt::Display>) {
         if let Err(error) = result {
             let failure = |node| {
-                Some(format!("; {node} has ended: {}", self.with_machine(node, |machine| machine.failure())?))
+                Some(format!(
+                    "; {node} has exited: {}",
+                    self.with_machine(node, |machine| machine.failure())?
+                ))
             };
             panic!(
-                "the cluster doesn't start: {error}{}",
+                "the cluster failed to start: {error}{}",
                 String::from_iter(self.members().filter_map(failure))
             );
         }
@@ -296,7 +299,7 @@ impl VirtualCluster {
         let node = member.into();
         assert!(
             !matches!(node, NodeId::Client(_)),
-            "{node} needs no start: call client_on or spawn_on again"
+            "{node} is a client, so it can't be started\nhint: call client_on or spawn_on again"
         );
         self.with_machine(node, |machine| {
             if !machine.is_running() {
@@ -329,7 +332,7 @@ impl VirtualCluster {
         self.resume(node);
         self.with_machine(node, |machine| machine.run.iter().for_each(|run| run.stop.notify_one()));
         if let (1.., why) = self.ended(node).await {
-            panic!("{node} didn't stop well: {why}");
+            panic!("{node} didn't shut down cleanly: {why}");
         }
     }
 
@@ -349,7 +352,9 @@ impl VirtualCluster {
             match run.result.get() {
                 Some(Ok(())) => return (0, String::new()),
                 Some(Err(failure)) => return (failure.exit_code(), failure.to_string()),
-                None if !self.with_machine(node, is_current) => panic!("{node} was crashed before it ended"),
+                None if !self.with_machine(node, is_current) => {
+                    panic!("{node} was crashed before it could exit")
+                }
                 None => sleep(POLL_INTERVAL).await,
             }
         }

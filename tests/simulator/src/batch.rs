@@ -47,8 +47,8 @@ impl Verdict {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Verdict::Kept => write!(f, "every promise was kept"),
-            Verdict::Broken => write!(f, "NOT every promise was kept"),
+            Verdict::Kept => write!(f, "all invariants held"),
+            Verdict::Broken => write!(f, "an invariant was VIOLATED"),
             Verdict::Incomplete { unreached, short } => {
                 write!(f, "no seed failed")?;
                 if short > 0 {

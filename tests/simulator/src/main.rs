@@ -17,9 +17,9 @@ use synod_simulator::{Outcome, Plan, run};
 #[command(
     name = "synod-sim",
     version,
-    about = "Runs whole Synod clusters in virtual time, with faults; a seed decides every choice",
-    after_help = "Exit status: 0 all promises were kept, 1 one was broken, 2 wrong arguments, \
-                  3 no seed failed, but a rare path was never taken or a run was short."
+    about = "Simulate Synod clusters with faults in virtual time. A seed determines each run",
+    after_help = "Exit codes: 0 if all invariants held, 1 if one was violated, 2 for invalid arguments, 3 \
+        if no seed failed, but a rare path was never taken or a run was too short."
 )]
 struct Flags {
     /// Repeat the run of this seed
@@ -34,8 +34,8 @@ struct Flags {
     /// Number of threads [default: one per core]
     #[arg(long)]
     threads: Option<usize>,
-    /// Run until an invariant is violated, and vary seeds that reached rare states: this file keeps
-    /// them
+    /// Run until an invariant is violated. Seeds that reach rare states are saved in this file, and
+    /// then varied
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds", "from"])]
     endless: Option<PathBuf>,
     /// Print a digest of each seed's run, to check that a refactoring changes no behavior
@@ -50,7 +50,7 @@ struct Flags {
     /// With --seed: keep only this many clients
     #[arg(long, requires = "seed", value_parser = clap::value_parser!(u64).range(1..))]
     clients: Option<u64>,
-    /// With --seed: use a network that loses, repeats and delays nothing by itself
+    /// With --seed: disable the random loss, duplication and delay of messages
     #[arg(long, requires = "seed")]
     fair: bool,
 }
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
                 false
             }
             Err(error) => {
-                eprintln!("synod-sim: can't keep seeds in {}: {error}", file.display());
+                eprintln!("synod-sim: can't use the seed file {}: {error}", file.display());
                 return ExitCode::from(2);
             }
         },
@@ -95,7 +95,7 @@ fn reduction(flags: &Flags) -> Result<Reduction, String> {
         Some(list) => {
             let numbers: Result<Vec<usize>, _> =
                 list.split(',').map(|number| number.trim().parse()).collect();
-            let wrong = |_| format!("--faults {list}: give numbers with commas between them, or `none`");
+            let wrong = |_| format!("invalid --faults {list}: expected comma-separated numbers or `none`");
             Some(numbers.map_err(wrong)?)
         }
     };
@@ -125,7 +125,7 @@ fn replay(seed: u64, reduction: &Reduction, story: bool) -> bool {
         again.trace_hash
     ));
     match &outcome.violation {
-        None => print("every promise was kept"),
+        None => print("all invariants held"),
         Some(violation) => {
             print(&format!("VIOLATION of {violation}"));
             if *reduction == Reduction::default() {
@@ -172,7 +172,7 @@ fn print_plan(plan: &Plan) {
 fn print_reduced(outcome: &Outcome, plan: &Plan) {
     let Some(violation) = &outcome.violation else { return };
     let (reduction, smaller) = reduce::shrink(plan, violation);
-    print(&format!("smaller: {smaller}"));
+    print(&format!("reduced failure: {smaller}"));
     print(&format!("replay with: synod-sim --seed {}{reduction} --story", outcome.seed));
 }
 

@@ -227,13 +227,13 @@ async fn measure(
         Condition::Listing => {
             load::fill(&degraded.services, keys, degraded.case.value_bytes)
                 .await
-                .context("the keys could not be put first")?;
+                .context("cannot write the initial keys")?;
             guard.others = Some(OtherClients::list(&degraded.synod).await?);
             format!("{keys} keys")
         }
         Condition::Keys => {
             let filled = load::fill(&degraded.services, keys, degraded.case.value_bytes).await;
-            filled.context("the keys could not be put first")?;
+            filled.context("cannot write the initial keys")?;
             let filled = started_at.elapsed();
             // The keys were put in sorted order, so neighbouring keys are also neighbours in
             // memory. Real writes scatter them. Overwrite random keys to get the same effect.
@@ -303,7 +303,7 @@ impl Drop for SlowAcceptorTask {
 
 fn slow_acceptor(synod: &mut Synod) -> Result<SlowAcceptorTask> {
     let found = synod.processes.iter().position(|process| process.part == ProcessKind::Acceptor);
-    let acceptor = synod.processes.swap_remove(found.context("no acceptor runs")?);
+    let acceptor = synod.processes.swap_remove(found.context("no acceptor is running")?);
     Ok(SlowAcceptorTask(tokio::spawn(async move {
         loop {
             acceptor.pause();
@@ -319,7 +319,7 @@ fn slow_acceptor(synod: &mut Synod) -> Result<SlowAcceptorTask> {
 async fn measure_catch_up(config: &DegradationConfig, degraded: &mut LoadedCluster) -> Result<Compared> {
     ensure!(
         degraded.case.shape.learners > 1,
-        "a learner catches up from another one: use at least --learners 2"
+        "this measurement needs a second learner to catch up from\nhint: use --learners 2 or more"
     );
 
     let joiner = LearnerId(degraded.case.shape.learners as u16);
@@ -361,7 +361,7 @@ async fn measure_catch_up(config: &DegradationConfig, degraded: &mut LoadedClust
         notes.push(format!("{lag} slots in {took:.1?} ({})", background.latency()));
     }
 
-    let note = format!("down for {LEARNER_DOWNTIME:?}, then level after {}", notes.join(", "));
+    let note = format!("down for {LEARNER_DOWNTIME:?}, then caught up on {}", notes.join(", "));
     Ok(Compared::of(Condition::CatchingUp, degraded.case, &rounds, note))
 }
 

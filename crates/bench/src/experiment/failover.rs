@@ -68,7 +68,7 @@ impl FailoverGaps {
         let FailoverGaps { system, kills, median_ms, range_ms: (min, max), failed, case } = self;
         format!(
             "{system:<12} {} puts in flight, {kills} leaders killed with -9: without a write for {median_ms:.0} ms (median; \
-             {min:.0}-{max:.0}), {failed} calls failed or unknown",
+             {min:.0}-{max:.0}), {failed} requests failed or had an unknown outcome",
             case.in_flight
         )
     }
@@ -85,7 +85,7 @@ pub async fn synod(
     (bin_dir, dir): (&Path, PathBuf),
 ) -> Result<FailoverGaps> {
     if case.shape.proposers < 2 {
-        bail!("no proposer is left to lead: use more acceptors, which brings more proposers");
+        bail!("no proposer is left to lead\nhint: use --acceptors 5, which starts three proposers");
     }
 
     let mut synod = Synod::start(&case.shape, bin_dir, &dir).await?;

@@ -122,7 +122,7 @@ impl ProfiledCluster {
     /// Starts the processes in `dir`, and forms the cluster. The processes get relative paths, so
     /// that the counts don't depend on the location of `dir`.
     async fn start(bin_dir: &Path, dir: &Path) -> Result<ProfiledCluster> {
-        const NO_VALGRIND: &str = "cannot start valgrind, which does the counting: install it";
+        const NO_VALGRIND: &str = "cannot start valgrind, which --count needs\nhint: install valgrind";
         let mut ports = Ports::default();
         let local = create_cluster((1, 1, 1), TUNING, &mut ports, bin_dir, dir)?;
         let cluster_file = local.cluster_file.strip_prefix(&local.data_dir)?;

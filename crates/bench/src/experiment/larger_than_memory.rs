@@ -47,8 +47,15 @@ const MIN_MEMORY_BYTES: u64 = 200_000_000;
 /// # Errors
 /// If a request or a step fails, or a learner uses too much memory.
 pub async fn run(mut case: Case, window: Duration, bin_dir: &Path, dir: &Path) -> Result<()> {
-    ensure!(case.shape.learners > 1, "a learner joins from another one: use at least --learners 2");
-    ensure!(case.keys >= 100_000, "too little data: try --keys 3000000 --value-bytes 1000");
+    ensure!(
+        case.shape.learners > 1,
+        "this measurement needs a second learner to send the snapshot\nhint: \
+        use --learners 2 or more"
+    );
+    ensure!(
+        case.keys >= 100_000,
+        "--large needs at least 100,000 keys\nhint: try --keys 3000000 --value-bytes 1000"
+    );
 
     case.shape.engine = Engine::Disk;
     let memory_limit_bytes = memory_limit_bytes(&case);
@@ -67,7 +74,7 @@ pub async fn run(mut case: Case, window: Duration, bin_dir: &Path, dir: &Path) -
         evict_page_cache((1..=case.shape.learners).map(|id| dir.join(format!("l{id}"))).collect());
 
     let (services, started_at) = ([Service::Synod(synod.client())], Instant::now());
-    load::fill(&services, case.keys, case.value_bytes).await.context("the keys could not be put first")?;
+    load::fill(&services, case.keys, case.value_bytes).await.context("cannot write the initial keys")?;
     println!("{} keys put in {:.1?}: {}", case.keys, started_at.elapsed(), space_report(&synod, dir));
 
     for (name, case) in [
@@ -148,7 +155,11 @@ async fn measure_deletes(
     let delete = async {
         let done = client.txn(Txn::new().then(Action::Delete(keys.clone()))).await?.value;
         let steps = done.seen.map(|seen| seen.steps);
-        ensure!(steps == Some(vec![StepResult::Deleted(numbers.len() as u64)]), "a wrong number: {steps:?}");
+        ensure!(
+            steps == Some(vec![StepResult::Deleted(numbers.len() as u64)]),
+            "the delete reported an \
+            unexpected number of keys: {steps:?}"
+        );
         // The delete is complete when a watch receives the event for the last key.
         let before = Revision(done.revision.context("nothing was deleted")?.0 - 1);
         Ok(client.watch(KeyRange::one(load::key(numbers.end - 1))).after(before).next().await?)
@@ -188,7 +199,8 @@ async fn run_maintenance(
     let command = async |arguments: &[&str]| -> Result<()> {
         let mut command = tokio::process::Command::new(bin_dir.join("synod"));
         command.arg("--cluster").arg(&file).args(arguments).kill_on_drop(true);
-        let output = command.output().await.context("cannot start synod: build it with scripts/bench.sh")?;
+        let output =
+            command.output().await.context("cannot start synod\nhint: build it with scripts/bench.sh")?;
         ensure!(output.status.success(), "synod {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     };

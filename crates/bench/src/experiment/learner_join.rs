@@ -68,14 +68,18 @@ pub struct JoinConfig {
 /// If the cluster can't be started, a put fails, a learner doesn't recover, or the rate of puts
 /// falls too far.
 pub async fn run(join: &JoinConfig, bin_dir: &Path, dir: &Path) -> Result<()> {
-    ensure!(join.case.shape.learners > 1, "a learner joins from another one: use at least --learners 2");
+    ensure!(
+        join.case.shape.learners > 1,
+        "this measurement needs a second learner to send the \
+        snapshot\nhint: use --learners 2 or more"
+    );
     let mut synod = Synod::start(&join.case.shape, bin_dir, dir).await?;
     let services: Vec<Service> = (0..join.sessions).map(|_| Service::Synod(synod.client())).collect();
 
     let started_at = Instant::now();
     load::fill(&services, join.case.keys, join.case.value_bytes)
         .await
-        .context("the keys could not be put first")?;
+        .context("cannot write the initial keys")?;
     println!(
         "{} keys of {} bytes put in {:.1?}",
         join.case.keys,
@@ -219,8 +223,7 @@ fn check_dip(join: &JoinConfig, phases: &[Phase]) -> Result<()> {
         let dip = 100.0 - phase.percent_of(before);
         ensure!(
             dip <= f64::from(max),
-            "the rate of puts fell by {dip:.0} % in the phase '{}', where {max} % were allowed: the cluster works, but was too \
-             slow",
+            "the rate of puts fell by {dip:.0} % in the phase '{}', but --most-dip allows only {max} %",
             phase.name
         );
     }
@@ -247,7 +250,7 @@ pub(crate) async fn wait_for_learner(
         return Ok(status);
     }
     match last_reply.expect("the poller polls at least once") {
-        Ok(status) => bail!("{learner} didn't get that far in {STEP_TIMEOUT:?}: {status:?}"),
+        Ok(status) => bail!("{learner} didn't reach the expected state in {STEP_TIMEOUT:?}: {status:?}"),
         Err(error) => bail!("{learner} didn't answer in {STEP_TIMEOUT:?}: {error}"),
     }
 }

@@ -146,8 +146,9 @@ pub async fn run(
     // This affects only this thread, which does all the generator's work.
     if let Err(error) = setpriority_process(None, PRIORITY) {
         eprintln!(
-            "the generator may not raise its priority to {PRIORITY} ({error}): it waits for a core like the cluster's processes, and its delay \
-             is part of every latency; run this as root, or trust only rows in which it is hardly late"
+            "cannot raise the load generator's priority to {PRIORITY} ({error}), so the latencies include \
+             its waits for a CPU\nhint: run this as root, or trust only the rows in which the generator is \
+             hardly late"
         );
     }
     let offered = offer_all(overload, &synod, report).await;
@@ -176,7 +177,7 @@ async fn offer_all(
             / started_at.elapsed().as_micros() as f64;
         let after = offer(capacity * LIGHT_LOAD).run(&synod.processes).await?;
         let (seconds, all) = (stats.took.as_secs_f64(), &stats.latencies);
-        ensure!(!all.is_empty(), "no call was answered at {factor} times the capacity");
+        ensure!(!all.is_empty(), "no request was answered at {factor} times the capacity");
         report(&OverloadResult {
             factor: *factor,
             capacity_per_s: capacity,
@@ -290,7 +291,7 @@ impl OpenLoop<'_> {
             sleep(RSS_SAMPLE_INTERVAL).await;
         }
         let stats = Arc::into_inner(stats).and_then(|stats| stats.into_inner().ok());
-        stats.context("a call has not ended")
+        stats.context("a request is still in flight")
     }
 }
 

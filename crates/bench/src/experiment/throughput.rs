@@ -150,7 +150,7 @@ impl ThroughputConfig {
     ) -> Result<(Outcome, SyscallCounts)> {
         if case.case != RequestKind::Puts {
             let filled = load::fill(services, case.keys, case.value_bytes).await;
-            filled.context("the keys could not be put first")?;
+            filled.context("cannot write the initial keys")?;
         }
         let pids: Vec<u32> = processes.iter().map(Process::pid).collect();
         let counter = if counting { Some(SyscallCounter::start(&pids, dir).await?) } else { None };
@@ -162,12 +162,12 @@ impl ThroughputConfig {
         let counted = counter.map_or(Ok(SyscallCounts::default()), SyscallCounter::stop)?;
         if let Some(why) = &measured.first_failure {
             let few = measured.failed * 100 < measured.ok;
-            ensure!(few, "{} calls failed, the first with: {why}", measured.failed);
+            ensure!(few, "{} requests failed, the first with: {why}", measured.failed);
         }
         let since = |(kind, usage): (ProcessKind, Usage)| Some((kind, usage.since(*before.0.get(&kind)?)));
         let Some(usage) = after.0.into_iter().map(since).collect::<Option<BTreeMap<ProcessKind, Usage>>>()
         else {
-            bail!("a process had ended when the measurement began");
+            bail!("a process exited before the measurement began");
         };
         let disk_bytes = before.1.zip(after.1).map(|(before, after)| after.saturating_sub(before));
         Ok((Outcome::of(system, case, &measured, &usage, disk_bytes), counted))

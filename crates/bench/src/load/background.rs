@@ -114,7 +114,7 @@ impl BackgroundLoad {
     pub fn all_succeeded(&self) -> Result<()> {
         match self.failed() {
             0 => Ok(()),
-            failed => bail!("{failed} puts failed or are unknown{}", self.failure_suffix()),
+            failed => bail!("{failed} puts failed or had an unknown outcome{}", self.failure_suffix()),
         }
     }
 

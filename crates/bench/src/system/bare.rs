@@ -37,7 +37,7 @@ pub struct Bare(mpsc::UnboundedSender<Put>);
 impl Bare {
     /// Starts the processes for `case`, with their files in `dir`.
     pub(crate) async fn start(case: &Case, dir: &Path) -> Result<(Bare, Vec<Process>)> {
-        ensure!(case.case == RequestKind::Puts, "a bare pipeline has only puts: leave out --case");
+        ensure!(case.case == RequestKind::Puts, "--against bare supports only puts\nhint: leave out --case");
         std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let ports = free_ports(1 + case.shape.acceptors + case.shape.learners)?;
         let (acceptors, learners) = ports[1..].split_at(case.shape.acceptors);

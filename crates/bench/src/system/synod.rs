@@ -109,7 +109,7 @@ impl Synod {
 
     fn take_process(&mut self, kind: ProcessKind, id: usize) -> Result<Process> {
         let found = self.processes.iter().position(|process| (process.part, process.id) == (kind, id));
-        Ok(self.processes.remove(found.context("no such process runs")?))
+        Ok(self.processes.remove(found.context("the process isn't running")?))
     }
 
     /// Restarts a stopped process, or starts a new process.
@@ -126,7 +126,7 @@ impl Synod {
 
     fn spawn(&mut self, kind: ProcessKind, id: usize, command: Command) -> Result<()> {
         let advice = format!(
-            "{} is missing: build it with scripts/bench.sh, or name its directory with --bin-dir",
+            "{} is missing\nhint: build it with scripts/bench.sh, or name its directory with --bin-dir",
             command.get_program().display()
         );
         self.processes.push(Process::spawn(kind, id, command).context(advice)?);
@@ -225,7 +225,7 @@ pub(crate) fn node_id(kind: ProcessKind, id: usize) -> Result<NodeId> {
         ProcessKind::Proposer => ProposerId(id.try_into()?).into(),
         ProcessKind::Learner => LearnerId(id.try_into()?).into(),
         ProcessKind::Gateway | ProcessKind::Member | ProcessKind::Client => {
-            bail!("{} is no daemon", kind.name())
+            bail!("{} is not a daemon", kind.name())
         }
     })
 }

@@ -299,13 +299,13 @@ const SENTENCES: &[(&str, Check, usize, &str)] = &[
         "read of a failed write",
         Check::Search,
         2,
-        r#"get by c2 [30..40] found b"X", but put b"X" by c1 [10..20] failed for certain"#,
+        r#"get by c2 [30..40] found b"X", but put b"X" by c1 [10..20] definitely failed"#,
     ),
     (
         "read from the future",
         Check::Search,
         2,
-        r#"get by c2 [10..20] found b"X", but put b"X" by c1 [30..40] came only later"#,
+        r#"get by c2 [10..20] found b"X", but put b"X" by c1 [30..40] came later"#,
     ),
     (
         "unknown was seen, then unseen",
@@ -317,7 +317,8 @@ const SENTENCES: &[(&str, Check, usize, &str)] = &[
         "a delete came undone",
         Check::Certificate,
         3,
-        r#"get by c3 [50..60] found b"X", but delete by c2 [30..40] comes before it, and nothing put that after it"#,
+        r#"get by c3 [50..60] found b"X", but delete by c2 [30..40] comes before it, and no later put \
+            wrote that value"#,
     ),
 ];
 

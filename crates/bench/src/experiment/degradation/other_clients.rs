@@ -56,7 +56,7 @@ impl OtherClients {
             async move { watch.begin().await.map(|_| watch) }
         };
         let starting = stream::iter(0..count).map(begin).buffer_unordered(CONCURRENCY);
-        let watches: Vec<_> = starting.try_collect().await.context("a watch could not begin")?;
+        let watches: Vec<_> = starting.try_collect().await.context("cannot start a watch")?;
 
         for mut watch in watches {
             let events = Arc::clone(&others.events);
@@ -119,12 +119,12 @@ impl OtherClients {
         let changes = last.0 - self.start_revision.0;
         while self.events() < changes * watchers_per_key {
             if self.tasks.try_join_next().is_some() {
-                bail!("a watcher fell further behind than learners remember");
+                bail!("a watch ended before it had received all changes");
             }
             sleep(Duration::from_millis(1)).await;
         }
         Ok(format!(
-            "{changes} changes, heard by {watchers_per_key} each; level {:.0?} after the last",
+            "{changes} changes, each sent to {watchers_per_key} watchers; caught up {:.0?} after the last",
             since.elapsed()
         ))
     }

@@ -31,7 +31,11 @@ pub(super) struct Profiler {
 impl Profiler {
     /// A profiler for `program`, which will run in `dir`. That path must be absolute.
     pub(super) fn new(program: &Path, dir: &Path) -> Result<Profiler> {
-        ensure!(program.is_file(), "{} is missing: scripts/bench.sh --count builds it", program.display());
+        ensure!(
+            program.is_file(),
+            "{} is missing\nhint: build it with scripts/bench.sh --count",
+            program.display()
+        );
         let stem = dir.join(program.file_name().unwrap_or_default());
         Ok(Profiler { dir: dir.into(), stem, profiles: 0 })
     }
