@@ -179,7 +179,8 @@ fn a_snapshot_that_is_damaged_or_does_not_fit_is_refused_before_anything_is_writ
         let sound = fs::read(&file).unwrap();
         let mut flipped = sound.clone();
         flipped[sound.len() / 2] ^= 1;
-        for (bytes, words) in [(&flipped[..], "checksum is wrong"), (&sound[..sound.len() - 4_096], "is truncated")]
+        for (bytes, words) in
+            [(&flipped[..], "checksum is wrong"), (&sound[..sound.len() - 4_096], "is truncated")]
         {
             fs::write(&file, bytes).unwrap();
             let error = attempt().await.to_string();
