@@ -233,7 +233,7 @@ async fn acceptors_on_small_disks_take_writes_without_end() {
             Ok(disk) if bytes == TINY_BYTES => {
                 daemons.start(AcceptorId(id));
                 let (code, log) = daemons.ended(AcceptorId(id)).await;
-                assert!(code == Some(3) && log.contains("an acceptor needs"), "{log}");
+                assert!(code == Some(3) && log.contains("too small for an acceptor"), "{log}");
                 drop(disk);
             }
             Ok(disk) => mounted.push(disk),
@@ -283,8 +283,7 @@ async fn a_learner_without_room_to_move_says_so_and_moves_once_there_is() {
     for number in 0..100 {
         client.put(format!("k{number}"), vec![1; VALUE_BYTES]).await.unwrap();
     }
-    let warns =
-        async |daemons: &Daemons| daemons.log(L2).contains("a move to the disk engine needs").then_some(());
+    let warns = async |daemons: &Daemons| daemons.log(L2).contains("to the disk engine needs").then_some(());
     daemons.wait_for("the warning", warns).await;
     assert_eq!(daemons.wait_for("l2 to answer", l2).await.engine, "memory");
 

@@ -83,7 +83,7 @@ async fn processes_report_their_metrics_and_readiness() {
     let (a1, p1, l1) = (AcceptorId(1).into(), ProposerId(1).into(), LearnerId(1).into());
     daemons.wait_for("a1 to answer", async |daemons| daemons.status(a1).await).await;
     let (code, text) = get(&daemons, a1, "/readyz").await;
-    assert!(code == 503 && text.contains("isn't open"), "{code} {text}");
+    assert!(code == 503 && text.contains("hasn't joined a cluster"), "{code} {text}");
     assert_eq!(get(&daemons, a1, "/livez").await.0, 200, "it lives, though it isn't ready");
     daemons.form().await;
     daemons.wait_until_serving().await;
@@ -206,7 +206,7 @@ async fn a_process_that_still_loads_lives_and_asks_for_time_and_keeps_its_caller
     let probes = async {
         assert_eq!(get(&daemons, p1, "/livez").await.0, 200);
         let (code, text) = get(&daemons, p1, "/readyz").await;
-        assert!(code == 503 && text.contains("loads its data"), "{code} {text}");
+        assert!(code == 503 && text.contains("loading its data"), "{code} {text}");
         writeln!(slow.stdin.as_ref().unwrap()).unwrap();
     };
     tokio::join!(synod::rpc::status(&daemons.cluster, p1, DEADLINE), probes).0.unwrap();

@@ -93,7 +93,9 @@ impl MemberRoles {
         // its cluster isn't formed yet. Otherwise only warn, because the certificate may have
         // worked so far.
         match security.check_for_peers(home.record.own()) {
-            Err(defect) if is_alone || home.is_formed() => warn!("{defect}"),
+            Err(defect) if is_alone || home.is_formed() => {
+                warn!(error = %defect, "starting with an unsuitable peer certificate")
+            }
             checked => checked?,
         }
 
@@ -219,7 +221,10 @@ impl MemberRoles {
                 let [(acceptor, _), ..] = self.home.record.own().roles();
                 self.server.roles().report_corruption(acceptor, RECORD_FILE.into());
             }
-            Ok(Err(error)) => warn!("this member can't restart, because its record is corrupt: {error:#}"),
+            Ok(Err(error)) => warn!(
+                error = %format_args!("{error:#}"),
+                "cannot repair the corrupt member.json; this member can't restart until it is repaired"
+            ),
             Ok(Ok(false)) | Err(_) => {}
         }
     }
@@ -263,7 +268,7 @@ impl MemberRoles {
             if installed_at.elapsed() > CERT_RENEW_AGE {
                 installed_at = Instant::now();
                 if let Err(error) = self.security.install(&with_announced(&self.cluster, &known.list)) {
-                    warn!("cannot renew the peers' certificates: {error:#}");
+                    warn!(error = %format_args!("{error:#}"), "cannot renew the peer certificates");
                 }
             }
 
@@ -275,7 +280,7 @@ impl MemberRoles {
             });
             let saved = saved.await;
             if is_saved && let Err(error) = &saved {
-                warn!("cannot record the members, and keeps trying: {error:#}");
+                warn!(error = %format_args!("{error:#}"), "cannot save the member list; retrying");
             }
             is_saved = saved.is_ok();
 

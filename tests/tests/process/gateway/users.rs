@@ -70,13 +70,13 @@ async fn a7_a_certificate_lets_a_user_do_what_its_roles_may() {
         (&["role", "list"], Ok("r\tread config/, read-write own/")),
         (&["status"], Ok("leading")),
         (&["explain", "1"], Ok("slot 1")),
-        (&["get", "other"], Err("may not")),
-        (&["put", "config/a", "2"], Err("may not")),
-        (&["delete", "other"], Err("may not")),
-        (&["list"], Err("may not")),
-        (&["watch", "other"], Err("may not")),
-        (&["txn", "if absent other", "then put own/b 1"], Err("may not")),
-        (&["user", "give", "app", "root"], Err("may not")),
+        (&["get", "other"], Err("permission denied")),
+        (&["put", "config/a", "2"], Err("permission denied")),
+        (&["delete", "other"], Err("permission denied")),
+        (&["list"], Err("permission denied")),
+        (&["watch", "other"], Err("permission denied")),
+        (&["txn", "if absent other", "then put own/b 1"], Err("permission denied")),
+        (&["user", "give", "app", "root"], Err("permission denied")),
         (&["backup", backup.to_str().unwrap()], Err("client.pem")),
         (&["admin", "form"], Err("client.pem")),
     ] {
@@ -97,7 +97,7 @@ async fn a7_a_certificate_lets_a_user_do_what_its_roles_may() {
     operate(&daemons, &["role", "revoke", "r", "config/"], "").await;
     operate(&daemons, &["put", "config/a", "a secret value"], "").await;
     let ended = watch.next().await.unwrap_err().to_string();
-    assert!(ended.contains("may not"), "{ended}");
+    assert!(ended.contains("permission denied"), "{ended}");
 
     // Users are in a backup.
     operate(&daemons, &["backup", backup.to_str().unwrap()], "").await;
@@ -138,7 +138,7 @@ async fn a7_a_login_counts_at_every_gateway_and_shows_nowhere() {
         assert_eq!(get(&forged, "other").await["code"], 16, "somebody else's name with the same seal");
     }
     let logs: String = daemons.nodes().into_iter().map(|node| daemons.log(node)).collect();
-    assert!(logs.contains("changed who may do what"), "{logs}");
+    assert!(logs.contains("changed users, roles or authentication"), "{logs}");
     for secret in SECRETS.into_iter().chain([token]) {
         assert!(!logs.contains(secret), "{secret:?} is in a log");
     }

@@ -276,9 +276,11 @@ fn peer_names(scene: &Scene) {
 fn dialing_certificates(scene: &Scene) {
     scene.issue("host", "ca", "/CN=peer", &format!("{HOST} extendedKeyUsage=serverAuth"));
     let own = format!("{PEER_FILES} --peer-client-cert-file caller.crt --peer-client-key-file caller.key");
-    for (flags, extensions, words) in
-        [(PEER_FILES, LEAF, "lacks clientAuth"), (&own, CA, "CA:TRUE"), (&own, LEAF, "could be a client's")]
-    {
+    for (flags, extensions, words) in [
+        (PEER_FILES, LEAF, "lacks clientAuth"),
+        (&own, CA, "CA:TRUE"),
+        (&own, LEAF, "can't tell it from a client's"),
+    ] {
         scene.issue("caller", "ca", "/CN=peer", extensions);
         let said = refusal(scene, &format!("--initial-cluster refused=https://@5,b=https://@6 {flags}"));
         assert!(said.contains(words), "{said}");
@@ -361,7 +363,7 @@ fn compaction(scene: &Scene) {
     // In virtual time, `a_retention_of_revisions_keeps_that_many` sees its five minutes pass.
     assert!(
         refusal(scene, "--auto-compaction-retention 1s --auto-compaction-mode revision")
-            .contains("no number")
+            .contains("needs a number of revisions")
     );
 }
 
@@ -384,14 +386,16 @@ fn logs(scene: &Scene) {
     assert!(log("").contains("INFO"));
     let few = log("--log-level warn --log-format json");
     assert!(
-        !few.contains("INFO") && few.contains(r#""level":"WARN","message":"doesn't obey --enable-v2"#),
+        !few.contains("INFO")
+            && few.contains(r#""level":"WARN","message":"a setting may not have the intended effect""#)
+            && few.contains(r#""reason":"ignoring the unsupported flag --enable-v2"#),
         "{few}"
     );
     assert!(
         !log("--log-outputs one,two").contains("INFO") && log("--log-output three,stdout").contains("INFO")
     );
     assert!(["one", "two", "three"].iter().all(|file| scene.read(file).contains("INFO")));
-    assert!(log("--log-outputs none/file").contains("and not to none/file"));
+    assert!(log("--log-outputs none/file").contains("because none/file cannot be opened"));
 
     let json = format!("{HTTPS} --log-format json");
     let member = scene.start(&format!("{json} --log-outputs stderr,json.log"));
@@ -409,7 +413,7 @@ fn logs(scene: &Scene) {
     for (level, words) in [
         ("INFO", "ready to serve"),
         ("WARN", "denied Range"),
-        ("WARN", "a login failed"),
+        ("WARN", "because of a wrong password"),
         ("WARN", "refused a connection"),
         ("ERROR", "cannot listen"),
     ] {
