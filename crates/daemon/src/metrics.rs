@@ -270,8 +270,16 @@ pub(crate) fn render(snapshot: &MetricsSnapshot) -> MetricsPage {
                 "Whether a restore, recovery or import is unfinished",
                 u8::from(snapshot.is_loading),
             );
-            page.counter("learner_writes_total", "Number of writes that this learner has answered", snapshot.counts.writes);
-            page.counter("learner_reads_total", "Number of reads that this learner has answered", snapshot.counts.reads);
+            page.counter(
+                "learner_writes_total",
+                "Number of writes that this learner has answered",
+                snapshot.counts.writes,
+            );
+            page.counter(
+                "learner_reads_total",
+                "Number of reads that this learner has answered",
+                snapshot.counts.reads,
+            );
             page.0
                 .gauge("synod_learner_engine", "Storage engine that this learner uses, as a label")
                 .labelled([("engine", &status.engine)], 1.0);

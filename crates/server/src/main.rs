@@ -12,8 +12,8 @@ use synod_console::cluster::{ClusterFileError, ClusterFlags};
 use synod_console::{local_cluster, log};
 use synod_daemon::{Failure, LogFormat};
 use synod_gateway::composition::{
-    self, Directories, Engine, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan, plaintext_address, run_program,
-    stop_request,
+    self, Directories, Engine, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan, plaintext_address,
+    run_program, stop_request,
 };
 use synod_gateway::like_etcd;
 use synod_gateway::settings::Settings;

@@ -93,9 +93,10 @@ async fn a_move_says_what_it_waits_for_and_keeps_its_deadline() {
     let (leader, _) = daemons.wait_for_leader().await;
     daemons.kill(leader);
     let near = daemons.move_to(leader).address;
-    for (address, words) in
-        [(&*near, ["waiting for a leader", "no leader for 3s"]), ("far.invalid:1", ["would be unreachable"; 2])]
-    {
+    for (address, words) in [
+        (&*near, ["waiting for a leader", "no leader for 3s"]),
+        ("far.invalid:1", ["would be unreachable"; 2]),
+    ] {
         let mut synod = command("synod");
         synod.args(["--deadline-ms", "3000", "admin", "change", "--move", &format!("p1@{address}")]);
         let said =

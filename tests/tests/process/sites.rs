@@ -154,8 +154,9 @@ async fn the_lead_moves_on_request_and_no_call_fails_and_edits_outlast_a_restart
     assert!(daemons.wait_for_leader().await.1 > ballot);
 
     // A leader that is stopped hands over first. It may know no candidate yet, or not be heard.
-    let takeovers =
-        |daemons: &Daemons| (1..=3).map(|id| daemons.log(ProposerId(id)).matches("taking over the leadership").count()).sum();
+    let takeovers = |daemons: &Daemons| {
+        (1..=3).map(|id| daemons.log(ProposerId(id)).matches("taking over the leadership").count()).sum()
+    };
     let (before, deadline): (usize, _) = (takeovers(&daemons), std::time::Instant::now() + DEADLINE);
     while takeovers(&daemons) == before {
         assert!(std::time::Instant::now() < deadline, "no leader that is stopped hands over");

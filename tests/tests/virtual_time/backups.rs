@@ -126,7 +126,8 @@ fn an_archiver_takes_bases_after_all_members_of_its_file_have_left() {
         let lines = RefCell::new(String::new());
         let report = |line: &str| *lines.borrow_mut() += &format!("{line}\n");
         let expect_base = async || {
-            let base = format!("took a base backup: revision {},", client.put("key", "").await.unwrap().value);
+            let base =
+                format!("took a base backup: revision {},", client.put("key", "").await.unwrap().value);
             let taken = async {
                 while !lines.borrow().contains(&base) {
                     sleep(Duration::from_millis(100)).await;

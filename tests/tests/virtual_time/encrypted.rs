@@ -132,8 +132,9 @@ fn a_caller_that_leaves_during_the_handshake_raises_no_warning() {
         let mut bytes = Vec::new();
         wire::encode_greeting(&hello, &mut bytes);
         plain.write_all(&bytes).await.unwrap();
-        let warned =
-            async |daemons: &Daemons| Some(daemons.log(A1)).filter(|log| log.contains("refused an incoming connection"));
+        let warned = async |daemons: &Daemons| {
+            Some(daemons.log(A1)).filter(|log| log.contains("refused an incoming connection"))
+        };
         let log = daemons.wait_for("a warning", warned).await;
         assert!(log.contains("doesn't use TLS") && !log.contains("TLS handshake"), "{log}");
     });

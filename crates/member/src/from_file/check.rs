@@ -7,8 +7,8 @@ use anyhow::Result;
 use futures::FutureExt;
 use synod_console::cluster::{ClusterFlags, check_listen};
 use synod_daemon::{Checked, NextStart, StartupCheck};
-use synod_protocol::{ClientId, Cluster};
 use synod_protocol::cluster::Override;
+use synod_protocol::{ClientId, Cluster};
 
 use super::role_finder::{Directories, HostRoles, RoleFinder};
 use super::selection::Selection;

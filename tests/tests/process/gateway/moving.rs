@@ -333,7 +333,10 @@ async fn a_snapshot_is_one_of_etcds_own() {
     let mut new = Daemons::prepare("snapshot-back", (1, 1, 1), "");
     new.start_all();
     for (line, words) in [
-        (&["verify-backup", back.to_str().unwrap()][..], "1 leases, 3 users and 1 roles; authentication is on"),
+        (
+            &["verify-backup", back.to_str().unwrap()][..],
+            "1 leases, 3 users and 1 roles; authentication is on",
+        ),
         (&["verify-backup", &format!("{data}/member/snap/db")], "only in etcd's WAL"),
         (&["get", "k1", "--backup", back.to_str().unwrap()], "changed"),
         (&["restore", back.to_str().unwrap()], "the cluster accepts writes"),

@@ -125,7 +125,10 @@ async fn overtaken(group: &Group, own: usize) {
     group.lose(own, Loss::Corrupt);
     group.start(own);
     as_soon_as(|| {
-        member.log().split_once("replaces its lost disk").is_some_and(|(_, rest)| rest.contains("this acceptor joined the cluster"))
+        member
+            .log()
+            .split_once("replaces its lost disk")
+            .is_some_and(|(_, rest)| rest.contains("this acceptor joined the cluster"))
     })
     .await;
     group.kill(own);
