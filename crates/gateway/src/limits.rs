@@ -19,7 +19,8 @@ use std::collections::HashMap;
 use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use synod_protocol::fair_scheduling::quantum_bytes;
@@ -28,6 +29,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::util::lock;
+use ledger::Ledger;
 use memory_quota::QuotaTotal;
 use response_budget::ResponseBudget;
 
@@ -139,6 +141,11 @@ impl Limiters {
         callers.insert(caller, Arc::downgrade(&limiter));
         limiter
     }
+
+    /// Whether any large response is being built or sent, or is waiting for memory.
+    pub(crate) fn has_large_responses(&self) -> bool {
+        !lock(&self.responses.ledger).is_idle()
+    }
 }
 
 impl CallerLimiter {
@@ -150,6 +157,35 @@ impl CallerLimiter {
 
     pub(crate) fn mark_authorized(&self) {
         *lock(&self.authorized_at) = Some(Instant::now());
+    }
+
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        lock(&self.shared.responses.ledger)
+    }
+
+    /// Whether this tenant holds any part of the response budget.
+    #[inline]
+    pub(crate) fn has_share(&self) -> bool {
+        self.shares.load(Relaxed) > 0
+    }
+
+    /// Whether any response is waiting for memory that this tenant holds.
+    pub(crate) fn is_contested(&self) -> bool {
+        self.has_share() && self.ledger().is_contested(self.account)
+    }
+
+    /// Records that one of this tenant's responses has made progress, so the queue is still moving.
+    pub(crate) fn note_progress(&self) {
+        if self.has_share() {
+            *lock(&self.shared.responses.moved_at) = Instant::now();
+        }
+    }
+
+    /// The data that the tenant's responses may hold. Data counts twice because of its encoded
+    /// copy. So this is half of the memory quota, or what requests and watches have left of it.
+    fn allowance(&self) -> usize {
+        let quota_bytes = self.shared.quota_bytes;
+        quota_bytes.saturating_sub(self.reserved_bytes.load(Relaxed)).min(quota_bytes / 2) / 2
     }
 }
 

@@ -6,6 +6,7 @@
 //! requests that wait for the [response budget](super::response_budget), from which large responses
 //! get their memory.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::AtomicIsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,7 +19,6 @@ use tokio::sync::SemaphorePermit;
 use tonic::body::Body;
 
 use super::CallerLimiter;
-use super::response_budget::Share;
 use crate::error::EtcdError;
 
 /// The fixed amount of memory that is charged for each request and each watch. This amount also
@@ -62,7 +62,7 @@ pub(crate) struct Reservation {
     limiter: Arc<CallerLimiter>,
     bytes: usize,
     /// A large response's share of the response budget.
-    share: Option<Box<Share>>,
+    share: Option<Box<dyn Debug + Send + Sync>>,
 }
 
 /// Bytes that keep a reservation alive for as long as any slice of them is in use.
@@ -166,7 +166,7 @@ impl Reservation {
     }
 
     /// Keeps `share` until this reservation is dropped.
-    pub(super) fn with_share(mut self, share: Share) -> Reservation {
+    pub(super) fn with_share(mut self, share: impl Debug + Send + Sync + 'static) -> Reservation {
         self.share = Some(Box::new(share));
         self
     }

@@ -8,15 +8,15 @@
 //! waiting requests from blocking each other. The [`Ledger`] decides whose turn it is.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::CallerLimiter;
 use super::ledger::{Claim, Holding, Ledger, max_share_bytes};
 use super::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
-use super::{CallerLimiter, Limiters};
 use crate::error::EtcdError;
 use crate::settings::RETRY_PAUSE;
 use crate::util::lock;
@@ -35,9 +35,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct ResponseBudget {
     max_share_bytes: usize,
-    ledger: Mutex<Ledger>,
+    pub(super) ledger: Mutex<Ledger>,
     /// When a response that holds memory last made progress.
-    moved_at: Mutex<Instant>,
+    pub(super) moved_at: Mutex<Instant>,
 }
 
 impl ResponseBudget {
@@ -50,44 +50,6 @@ impl ResponseBudget {
             ledger: Ledger::new(total_bytes, quota_bytes).into(),
             moved_at: Instant::now().into(),
         }
-    }
-}
-
-impl Limiters {
-    /// Whether any large response is being built or sent, or is waiting for memory.
-    pub(crate) fn has_large_responses(&self) -> bool {
-        !lock(&self.responses.ledger).is_idle()
-    }
-}
-
-impl CallerLimiter {
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        lock(&self.shared.responses.ledger)
-    }
-
-    /// Whether this tenant holds any part of the budget.
-    #[inline]
-    pub(crate) fn has_share(&self) -> bool {
-        self.shares.load(Relaxed) > 0
-    }
-
-    /// Whether any response is waiting for memory that this tenant holds.
-    pub(crate) fn is_contested(&self) -> bool {
-        self.has_share() && self.ledger().is_contested(self.account)
-    }
-
-    /// Records that one of this tenant's responses has made progress, so the queue is still moving.
-    pub(crate) fn note_progress(&self) {
-        if self.has_share() {
-            *lock(&self.shared.responses.moved_at) = Instant::now();
-        }
-    }
-
-    /// The data that the tenant's responses may hold. Data counts twice because of its encoded
-    /// copy. So this is half of the memory quota, or what requests and watches have left of it.
-    fn allowance(&self) -> usize {
-        let quota_bytes = self.shared.quota_bytes;
-        quota_bytes.saturating_sub(self.reserved_bytes.load(Relaxed)).min(quota_bytes / 2) / 2
     }
 }
 
@@ -368,7 +330,7 @@ mod tests {
     use synod_protocol::tuning::Tuning;
 
     use super::*;
-    use crate::limits::Caller;
+    use crate::limits::{Caller, Limiters};
 
     const MIB: usize = 1 << 20;
 

@@ -25,6 +25,7 @@ use crate::context::CallContext;
 use crate::convert::{etcd_revision, parse_revision};
 use crate::error::EtcdError;
 use crate::grpc::WithTail;
+use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::metrics::activity::{Counted, OPEN_WATCHES, SENT_EVENTS, SLOW_WATCHES};
 use crate::origin::Origin;
 use crate::shared_watch::{Changes, Events, SharedWatch};
@@ -258,19 +259,18 @@ impl Watcher {
         self.sent = self.sent.max(self.fetched);
         self.responses += 1;
         self.postpone_progress();
-        self.sender
-            .send_with_tails(Ok(vec![WithTail { head: self.empty_response(), tail }]), Some(charge))
-            .await
+        self.sender.send_with_tails(Ok(vec![WithTail { head: self.empty_response(), tail }]), charge).await
     }
 
     /// Watchers of the same keys receive the same `changes`, which are encoded only once. Returns
-    /// that encoding, and the charge for its memory. Returns `None` in these cases:
+    /// that encoding, and a charge for its memory unless it is small. Returns `None` in these
+    /// cases:
     ///
     /// - The watcher can't send exactly these events: it has filters or older unsent events, must
     ///   hide previous records, or the last revision in `changes` is incomplete.
     /// - `changes` is empty, or too large to be shared.
     /// - A memory limit is reached.
-    fn shared_encoding(&self, changes: &Changes) -> Option<(Bytes, Box<Charge>)> {
+    fn shared_encoding(&self, changes: &Changes) -> Option<(Bytes, Option<Box<Charge>>)> {
         let has_whole_revisions =
             self.backlog.is_empty() && changes.events.last()?.revision <= self.changes.revision();
         let has_hidden_records = self.hides_previous && self.sent <= self.after;
@@ -279,8 +279,11 @@ impl Watcher {
         }
 
         let tail = encoded_events(changes, self.request.prev_kv)?;
+        if tail.len() <= SMALL_MESSAGE_BYTES {
+            return Some((tail, None));
+        }
         let mut charge = Charge::new(&self.ctx.limiter);
-        charge.try_cover(tail.len()).then_some((tail, charge))
+        charge.try_cover(tail.len()).then_some((tail, Some(charge)))
     }
 
     /// Buffers fetched events. If there is no memory for them, waits for it, and fetches the first

@@ -61,9 +61,9 @@ async fn read(mut call: Call, pause: Duration) -> RangeResponse {
 }
 
 /// Sends `count` large gets without waiting for responses, and pauses after each frame that it
-/// reads. `unread` counts the responses of all clients that have begun and not ended. Returns the
+/// reads. `held` counts the responses of all clients that the gateway still holds. Returns the
 /// longest time for which a get has waited.
-async fn flood(connection: &Connection, count: u32, pause: Duration, unread: &Cell<usize>) -> Duration {
+async fn flood(connection: &Connection, count: u32, pause: Duration, held: &Cell<usize>) -> Duration {
     let ask = async |number: u32| {
         sleep(Duration::from_millis(50) * number).await;
         let sent = Instant::now();
@@ -71,15 +71,16 @@ async fn flood(connection: &Connection, count: u32, pause: Duration, unread: &Ce
         call.begin().await.expect("A8: a reader was evicted");
         let begun = Instant::now();
 
-        // The last third of a response is in the client's own buffer while the client reads it.
-        unread.set(unread.get() + 1);
-        assert!(
-            unread.get() * VALUE_BYTES / 3 * 2 <= BUDGET_BYTES,
-            "I14: {} responses are unread",
-            unread.get()
-        );
-        assert_eq!(read(call, pause).await.kvs[0].value.len(), VALUE_BYTES);
-        unread.set(unread.get() - 1);
+        // The gateway holds a response at least until the client has read eight frames of 16 KiB,
+        // because the rest doesn't fit into the client's window.
+        let count_as_held = async {
+            held.set(held.get() + 1);
+            assert!(held.get() * VALUE_BYTES <= BUDGET_BYTES, "I14: {} responses are held", held.get());
+            sleep(8 * pause).await;
+            held.set(held.get() - 1);
+        };
+        let (response, ()) = join(read(call, pause), count_as_held).await;
+        assert_eq!(response.kvs[0].value.len(), VALUE_BYTES);
         (sent, begun)
     };
 
@@ -115,7 +116,7 @@ fn a8_greedy_slow_and_modest_clients_take_turns_in_bounded_memory() {
         let mut random = Random::new(seed());
         let daemons = cluster("sharing", 8 << 20, KEYS).await;
         let gateway = Gateway::launch(&daemons, &[], Some(MEMORY_BYTES)).await;
-        let unread = Cell::new(0);
+        let held = Cell::new(0);
 
         // This client never reads.
         let stalled = tenant(&gateway).await;
@@ -128,10 +129,10 @@ fn a8_greedy_slow_and_modest_clients_take_turns_in_bounded_memory() {
         for _ in 0..7 + random.below(3) {
             let count = 12 + random.below(12) as u32;
             let pause = random.between(Duration::from_millis(100), Duration::from_millis(500));
-            let (gateway, unread) = (&gateway, &unread);
-            greedy.push(async move { flood(&tenant(gateway).await, count, pause, unread).await });
+            let (gateway, held) = (&gateway, &held);
+            greedy.push(async move { flood(&tenant(gateway).await, count, pause, held).await });
         }
-        let slow = async { flood(&tenant(&gateway).await, 120, Duration::from_millis(800), &unread).await };
+        let slow = async { flood(&tenant(&gateway).await, 120, Duration::from_millis(800), &held).await };
         let modest = async {
             let connection = tenant(&gateway).await;
             for _ in 0..4 {
@@ -266,7 +267,8 @@ fn a_stopping_gateway_finishes_the_list_that_it_has_begun() {
         };
         server.close();
 
-        let all = call.next_slowly::<RangeResponse>(Duration::from_millis(10)).await;
-        assert_eq!(all.ok().flatten().expect("the list was cut off").kvs.len(), KEYS + 1);
+        sleep(Duration::from_secs(3)).await;
+        let all = call.next::<RangeResponse>().await;
+        assert_eq!(all.expect("the list was cut off").expect("the list was cut off").kvs.len(), KEYS + 1);
     });
 }
