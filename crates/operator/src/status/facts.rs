@@ -10,7 +10,7 @@ use super::disks::Disks;
 use super::problem::Problem;
 use super::topology::{Abilities, Nodes, Topology};
 use super::unfinished::UnfinishedChange;
-use super::{ClusterStatus, tabulate, witnesses};
+use super::{ClusterStatus, tabulate};
 
 /// The members' answers. Missing details are never treated as a problem, because they may not have
 /// been requested, or an older release may not report them.
@@ -77,7 +77,7 @@ impl Facts {
 
         self.foreign.clone_from(&full.foreign);
         self.disks.clone_from(&full.disks);
-        self.unreached = &full.unreached & &witnesses::unreached(self, &self.reports);
+        self.unreached = &full.unreached & &self.find_unreached(&self.reports);
     }
 
     /// All acceptors, proposers and learners, without observers.
@@ -91,6 +91,33 @@ impl Facts {
 
     pub(super) fn down(&self) -> Nodes {
         &(&self.members() - &self.answering()) - &self.unreached
+    }
+
+    /// The members without an answer that aren't known to be down, according to the
+    /// `reports` of the others, which are their witnesses.
+    pub(super) fn find_unreached(&self, reports: &BTreeMap<NodeId, HealthReport>) -> Nodes {
+        let members = self.members();
+        let witnesses = |node: NodeId| {
+            let is_peer = |it: NodeId| self.cluster.dials(it, node) || self.cluster.dials(node, it);
+            Vec::from_iter(reports.iter().filter(|(it, _)| members.contains(it) && is_peer(**it)))
+        };
+        // An unhealthy witness may have an outdated roster, and then omits new members.
+        let is_vouched_for = |node: NodeId| {
+            witnesses(node).into_iter().any(|(witness, report)| {
+                !self.excluded.contains(witness)
+                    && report.troubles.iter().all(|it| it.kind == TroubleKind::NoSpace)
+                    && report.symptoms.iter().all(|it| it.peer() != Some(node))
+            })
+        };
+
+        let silent = Nodes::from_iter(members.iter().copied().filter(|node| self.status(*node).is_none()));
+        if !silent.iter().any(|node| is_vouched_for(*node)) {
+            return Nodes::new();
+        }
+
+        // This command's view is partial. So nothing is known about a member without any witness,
+        // such as an acceptor if only other acceptors answer.
+        silent.into_iter().filter(|node| is_vouched_for(*node) || witnesses(*node).is_empty()).collect()
     }
 
     /// The cluster to which most of the answering acceptors belong.
