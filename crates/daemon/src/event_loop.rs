@@ -744,7 +744,7 @@ where
             cluster: cluster.clone(),
             troubles: report.troubles(),
             status: report.status,
-            files: self.examiner.files().report(network),
+            files: self.examiner.file_report(&self.restart_check.findings(), network),
             is_disk_exhausted: self.disk.is_exhausted(),
             is_stalled: self.process.role.stall_report().is_some(),
             is_loading: self.process.role.is_loading(),
