@@ -183,6 +183,8 @@ pub struct Condition {
     troubles: Vec<(NodeId, Trouble)>,
     /// Whether the process runs an acceptor that has no problem.
     has_vote: bool,
+    /// Whether the process runs an acceptor whose only problem is a full disk.
+    has_full_acceptor: bool,
     /// The newest rosters that any of the roles knows.
     rosters: Rosters,
     disk_delay: Duration,
@@ -194,7 +196,10 @@ impl Condition {
     pub(crate) fn add_report(&mut self, node: NodeId, mut report: RoleReport) {
         self.rosters.merge(&report.rosters);
         self.disk_delay = self.disk_delay.max(report.disk_delay);
-        self.has_vote |= matches!(node, NodeId::Acceptor(_)) && report.troubles().is_empty();
+        if matches!(node, NodeId::Acceptor(_)) {
+            self.has_full_acceptor |= report.is_only_full;
+            self.has_vote |= !report.is_only_full && report.troubles().is_empty();
+        }
 
         // If this server's acceptor is healthy, the server can reach the leader's host, and that
         // host can relay its requests. So its proposer and learner aren't cut off, even without a
@@ -227,6 +232,10 @@ impl Condition {
     #[doc(hidden)]
     pub fn disk_delay(&self) -> Duration {
         self.disk_delay
+    }
+
+    pub(crate) fn has_full_acceptor(&self) -> bool {
+        self.has_full_acceptor
     }
 
     /// Whether any role has a problem of this kind.

@@ -166,8 +166,8 @@ impl Probes {
         self.check(false, FullDisk::Fails).await
     }
 
-    /// Like [`Probes::readiness`]. With `is_strict`, a daemon also fails if it is `Unreliable`. That
-    /// means that the cluster couldn't count on it if another member stopped, as in a rolling
+    /// Like [`Probes::readiness`]. With `is_strict`, a daemon also fails if it is `Unreliable`.
+    /// That means that the cluster couldn't count on it if another member stopped, as in a rolling
     /// restart.
     pub(crate) async fn check(&self, is_strict: bool, full_disk: FullDisk) -> Result<(), String> {
         // By default, a daemon counts as ready even if it is `Unreliable`. An acceptor is
@@ -177,8 +177,10 @@ impl Probes {
             kind != TroubleKind::NoSpace && (kind != TroubleKind::Unreliable || self.is_server || is_strict)
         };
 
+        // If most acceptors are full, a read may wait for a slot that can't be chosen. So the test
+        // read is left out along with a full disk. A partition still shows in the connections.
         let mut condition = self.examine(full_disk).await;
-        if condition.reasons(counts).is_empty() {
+        if condition.reasons(counts).is_empty() && !condition.has_full_acceptor() {
             for learner in self.roles.iter().filter(|role| matches!(role.node(), NodeId::Learner(_))) {
                 let read =
                     timeout(read_timeout(condition.disk_delay()), self.ask(learner, Chore::TryRead)).await;

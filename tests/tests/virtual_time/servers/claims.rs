@@ -289,8 +289,16 @@ fn a_probe_can_exclude_a_full_disk_but_not_a_member_that_has_never_voted() {
         assert_eq!([code("").await, code("strict").await], [503, 503]);
         assert_eq!(code("strict&exclude=full_disk").await, 200);
 
+        for (index, verdict) in [(1, 200), (2, 503)] {
+            fleet.kill(index);
+            sleep(SETTLING).await;
+            assert_eq!(code("strict&exclude=full_disk").await, verdict, "with {index} peers down");
+        }
+        fleet.start_stopped();
+
         fleet.restart(0);
         sleep(SETTLING).await;
+        assert!(fleet.is_healthy(1).await);
         assert_eq!(code("strict&exclude=full_disk").await, 503, "a rollout would go on without its vote");
     });
 }
