@@ -30,10 +30,10 @@ pub struct Stopped {
 
 impl Stopped {
     /// Checks the cluster that `file` describes. Fails if it is a stopped local cluster, unless the
-    /// command `may_wait` for it to start. Such a command gets only a warning, provided that its
-    /// requests can't reach another program.
-    pub fn check(file: &Path, cluster: &Cluster, may_wait: bool) -> Result<(), Stopped> {
-        let Some(directory) = stopped_directory_of(file) else { return Ok(()) };
+    /// command `may_wait` for it to start. Such a command gets `Some`, to print as a warning,
+    /// provided that its requests can't reach another program.
+    pub fn check(file: &Path, cluster: &Cluster, may_wait: bool) -> Result<Option<Stopped>, Stopped> {
+        let Some(directory) = stopped_directory_of(file) else { return Ok(None) };
 
         // Proposers have no data, so one that was started by hand holds no lock.
         let mut members = cluster.nodes().filter(|(node, _)| !matches!(node, NodeId::Proposer(_)));
@@ -41,15 +41,14 @@ impl Stopped {
 
         // The listener may be this cluster after all, if it has just been started.
         if is_in_use(&directory) {
-            return Ok(());
+            return Ok(None);
         }
 
         let stopped = Stopped { start: start_command(&directory), directory, taken };
         if !may_wait || stopped.taken.is_some() {
             return Err(stopped);
         }
-        crate::eprint(format_args!("warning: {stopped}"));
-        Ok(())
+        Ok(Some(stopped))
     }
 }
 

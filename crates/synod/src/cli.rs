@@ -206,9 +206,13 @@ pub(crate) fn run() -> ExitCode {
         // A user who has named the file may be starting the cluster at this moment.
         let may_wait =
             arguments.cluster.cluster.is_some() || command.as_ref().is_some_and(Command::outlasts_outages);
-        if let Err(stopped) = Stopped::check(file, &invocation.cluster, may_wait) {
-            fail("synod", &stopped);
-            return Exit::NoQuorum.into();
+        match Stopped::check(file, &invocation.cluster, may_wait) {
+            Ok(None) => {}
+            Ok(Some(stopped)) => eprintln!("warning: {stopped}"),
+            Err(stopped) => {
+                fail("synod", &stopped);
+                return Exit::NoQuorum.into();
+            }
         }
     }
 

@@ -32,7 +32,9 @@ impl ClusterChoice {
             let flags = self.flags.or_local()?;
             let cluster = flags.load(&[])?;
             let file = flags.cluster.unwrap_or_default();
-            Stopped::check(&file, &cluster, true)?;
+            if let Some(stopped) = Stopped::check(&file, &cluster, true)? {
+                eprintln!("warning: {stopped}");
+            }
             (cluster, file.display().to_string())
         };
 
