@@ -53,8 +53,8 @@ impl Visit for JsonFields<'_> {
             return self.add(field.name(), number);
         }
 
-        // `time_us` is the timestamp of the event's slot. It is 0 if the slot isn't known, and below
-        // cluster version 3, where slots have no timestamps. Log the local time in those cases.
+        // `time_us` is the timestamp of the event's slot. It is 0 if the slot isn't known, and
+        // below cluster version 3, where slots have no timestamps. Log the local time then.
         let time = match Timestamp::from_microsecond(number as i64) {
             Ok(time) if number > 0 => time,
             _ => Timestamp::now(),
