@@ -28,11 +28,13 @@ pub(crate) fn step(head: &Head, config: &Config, step: FormStep) -> Outcome {
 fn prepare(head: &Head, formation: u128, disk: DiskId) -> Outcome {
     match &head.formation {
         Formation::Empty => {
-            info!(%disk, "prepared to form a cluster; waiting until all acceptors are prepared");
+            info!(%disk, "began forming a cluster; waiting for the other acceptors to begin too");
             Ok(Some(Record::Prepared { formation, disk }))
         }
         Formation::Prepared { formation: ours, .. } if *ours == formation => Ok(None),
-        Formation::Prepared { .. } => Err("it was prepared by another attempt to form a cluster".into()),
+        Formation::Prepared { .. } => {
+            Err("its disk was initialized by another attempt to form a cluster".into())
+        }
         Formation::Earlier(legacy) => Err(format!("it already belongs to cluster {}", legacy.cluster)),
         Formation::Open { cluster, .. } => Err(format!("it already belongs to cluster {cluster}")),
     }
@@ -45,7 +47,7 @@ fn open(head: &Head, config: &Config, formation: u128, first: Roster) -> Outcome
     let (disk, cluster) = match &head.formation {
         Formation::Empty => {
             return Err(
-                "its disk is empty: it was never prepared for this cluster, or has lost its data since"
+                "its disk is empty: it was never initialized for this cluster, or has lost its data since"
                     .into(),
             );
         }
@@ -53,7 +55,7 @@ fn open(head: &Head, config: &Config, formation: u128, first: Roster) -> Outcome
             (*disk, first.cluster(formation, &config.limits))
         }
         Formation::Prepared { .. } => {
-            return Err("it was prepared by another attempt to form a cluster".into());
+            return Err("its disk was initialized by another attempt to form a cluster".into());
         }
         Formation::Earlier(legacy) => {
             if first.cluster_of(legacy.formation, &legacy.disks, &config.limits) != legacy.cluster {

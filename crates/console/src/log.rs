@@ -98,7 +98,7 @@ pub fn detach() {
 pub fn detach_stdout() {
     let write = |line: &[u8]| io::stdout().write_all(line).is_ok();
     let report_loss =
-        |lines| STDOUT.push(format!("(lines lost while nobody read this output: {lines})\n").as_bytes());
+        |lines| STDOUT.push(format!("(lines dropped while this output was blocked: {lines})\n").as_bytes());
     HAS_STDOUT_THREAD.get_or_init(|| {
         std::thread::Builder::new()
             .name("stdout".into())

@@ -73,7 +73,7 @@ impl CertificateCheck {
         // If the gateway's certificates can't be loaded, the server would start none of its roles.
         // So this fault is also reported as a fault of the role's own certificate.
         let of_gateway = self.gateway.as_ref().filter(|it| matches!(it, CertificateFault::Unloadable(_)));
-        let of_gateway = of_gateway.map(|fault| format!("in its gateway, {fault}"));
+        let of_gateway = of_gateway.map(|fault| format!("its gateway has a certificate problem: {fault}"));
 
         FileReport {
             peer_certificate: self.peer.as_ref().map(ToString::to_string).or(of_gateway),

@@ -383,12 +383,12 @@ impl Page {
     fn fault_tolerance(&mut self, snapshot: &MetricsSnapshot) {
         self.gauge(
             "active",
-            "Whether it can do its job, apart from its links",
+            "Whether this role is able to work, not counting the state of its network connections",
             u8::from(snapshot.is_active()),
         );
         self.gauge(
             "reliable",
-            "Whether the cluster could depend on it if another member failed",
+            "Whether the cluster could depend on this role if another member failed",
             u8::from(snapshot.is_reliable()),
         );
 

@@ -106,7 +106,7 @@ impl StartupCheck {
             && !is_same_place(old, new).await
         {
             return Err(format!(
-                "the cluster file moves it to {new}, but the other members expect it at {old}"
+                "the cluster file changes its address to {new}, but the other members expect it at {old}"
             ));
         }
 

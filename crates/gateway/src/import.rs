@@ -261,7 +261,7 @@ impl Import {
                 let rest = if !is_level {
                     "ETCD MAY HAVE LATER CHANGES: `synod-gateway compare` shows them, and --resume copies them"
                 } else if follower.has_diverged() {
-                    "THEY ARE TWO STORES: `synod-gateway compare` shows what differs"
+                    "THE TWO STORES HAVE DIVERGED: `synod-gateway compare` shows what differs"
                 } else {
                     self.is_complete = true;
                     "etcd has no later change"
@@ -270,7 +270,7 @@ impl Import {
             }
             // The command that ends the copy may be under way.
             Phase::Load => println!(
-                "stopped before all keys were copied for certain; run the import again with --resume \
+                "stopped before the copy was known to be complete; run the import again with --resume \
                  before you move any client"
             ),
             Phase::Resume | Phase::Overwrite(_) => {

@@ -76,7 +76,7 @@ impl MemberConfig {
         ports::tokens(flags);
 
         if let Some(external) = &self.client_certificates {
-            external.check_as_gateway().context("the certificates for clients can't be used")?;
+            external.check_as_gateway().context("can't use the certificates for client connections")?;
             let missing = MissingHosts::in_file(&external.identity[0], &flags.advertise_client_urls.0);
             missing.map_or(Ok(()), composition::judge_missing_hosts)?;
         }

@@ -53,7 +53,7 @@ pub enum Error {
     },
 
     /// A segment lacks data that the journal knows to be synced.
-    #[error("damaged journal: {name} at offset {offset}: {what}. {WARNING}")]
+    #[error("corrupt journal: {name} at offset {offset}: {what}. {WARNING}")]
     Damaged {
         /// The segment's file.
         name: String,

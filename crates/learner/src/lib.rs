@@ -121,7 +121,7 @@ impl<S: Storage> Learner<S> {
             let has_space = !self.checkpoints.acceptors_are_full() && !is_blocked;
             self.lease_expiry.on_leader_heard((ballot, chosen.prefix), has_space);
         } else {
-            debug!(%from, %ballot, leader = %self.state.leader, "took chosen values from a former leader");
+            debug!(%from, %ballot, leader = %self.state.leader, "accepted chosen values from a former leader");
         }
         self.snapshot_receiver.on_chosen(from, &chosen);
         self.replication.on_chosen_prefix(chosen.prefix);

@@ -191,7 +191,7 @@ impl Healer {
         warn!(
             acceptor = %self.id,
             disk = %lost,
-            "the acceptor replaces its lost disk, because heal_after is set"
+            "replacing the acceptor's lost disk, because heal_after is set"
         );
         let on_progress = |line: &str| {
             synod_console::still_starting();

@@ -128,7 +128,7 @@ pub enum FormError {
     /// The acceptors' states kept changing.
     #[error(
         "cannot form the cluster, because the acceptors' states keep changing\n\
-         hint: make sure that nobody else is forming the cluster, then try again"
+         hint: make sure that no other command or server is forming the cluster, then try again"
     )]
     Unsettled,
 }

@@ -47,7 +47,7 @@ const AUTHORITY_VALIDITY: Duration = Duration::from_secs(3_650 * DAY.as_secs());
 #[derive(Debug, thiserror::Error)]
 pub enum CertificatesError {
     /// A file can't be read or written.
-    #[error("cannot access {}: {error}; no existing certificate was damaged", path.display())]
+    #[error("cannot access {}: {error}; the existing certificates are intact", path.display())]
     File {
         /// The file.
         path: PathBuf,

@@ -121,7 +121,7 @@ pub enum ReconfigurationError {
     #[error(
         "the cluster has had no leader for {0:?}, and only a leader changes members ({1})\n\
          hint: try again when the cluster has a leader. If a quorum of acceptors is permanently lost, use \
-         `synod admin recover`, as described under \"Quorum is lost for good\" in runbooks.md"
+         `synod admin recover`, as described in runbooks.md"
     )]
     NoLeader(Duration, String),
 }

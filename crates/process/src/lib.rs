@@ -386,7 +386,7 @@ fn deadline(now: Duration, delay: Delay, grid: Option<Grid>, random: &mut Random
 }
 
 fn ignore_closed(connection: ConnectionId) {
-    debug!(?connection, "dropped a message of a connection that isn't open");
+    debug!(?connection, "dropped a message for a connection that isn't open");
 }
 
 #[cfg(test)]

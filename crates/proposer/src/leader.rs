@@ -518,7 +518,7 @@ impl Leader {
             warn!(ballot = %self.ballot, %floor, "acceptors have truncated slots that this leader needs; running Phase 1 again");
         } else {
             let corrupt = Vec::from_iter(excluded.iter().map(AcceptorId::to_string)).join(",");
-            warn!(ballot = %self.ballot, %corrupt, "the holders of a chosen value can't read it; running Phase 1 again to recover it from the other acceptors' votes");
+            warn!(ballot = %self.ballot, %corrupt, "the acceptors that store a chosen value can't read it; running Phase 1 again to recover it from the other acceptors' votes");
         }
         Rerun { floor, excluded }
     }

@@ -158,7 +158,7 @@ pub(crate) fn newer_clusters(foreign_survivors: &[&ForeignSurvivor]) -> Recovery
             !lineage.is_recovery && it.generation.revision == Some(lineage.loaded_revision())
         };
         let what = if it.generation.lineage.is_some_and(is_only_restored) {
-            "which `synod restore` has loaded without a recovery's skip of revisions"
+            "which `synod restore` has loaded without the revision bump of a recovery"
         } else {
             "which is newer than the result"
         };
@@ -226,7 +226,12 @@ pub(crate) fn describe_unused(why: &str) -> String {
 /// Formats the line about an older state that isn't proven to be an ancestor of the base, because
 /// the votes between the two states are gone.
 pub(crate) fn describe_unlinked(name: &str) -> String {
-    line("unlinked", format!("{name}: no votes lead from it to the base, so only their keys were compared"))
+    line(
+        "unlinked",
+        format!(
+            "{name}: the surviving votes don't connect it to the base state, so only their keys were compared"
+        ),
+    )
 }
 
 /// Describes a gap after the slot `last`: slots that were chosen, but whose values no survivor has.
@@ -250,7 +255,7 @@ pub(crate) fn describe_gap(
             return [text, String::new()];
         }
         let advice = "Their journals may reach further back: stop them, and run this again with their data directories.";
-        [text, line("", format!("Running acceptors send their votes only from their floor: {}. {advice}", running.join(", ")))]
+        [text, line("", format!("Running acceptors don't send votes that they have truncated. They sent only these: {}. {advice}", running.join(", ")))]
     })
 }
 

@@ -178,7 +178,7 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     says(&synod(&daemons, "admin recover", 1).await, &["no survivor has the keys", "chosen in slots 1 to"]);
     let gap = synod(&daemons, "admin recover early.backup --save gap.backup", 0).await;
     says(&gap, &["no survivor has what was chosen", "put after", "3 keys at revision 3 "]);
-    says(&gap, &["only from their floor: a1 from slot", "stop them"]);
+    says(&gap, &["They sent only these: a1 from slot", "stop them"]);
     says(&synod(&daemons, "admin recover early.backup --save gap.backup", 1).await, &["already exists"]);
     let whole = synod(&daemons, "admin recover early.backup late.backup --save whole.backup", 0).await;
     says(&whole, &[&format!("everything up to revision {last} "), "nothing: a quorum"]);

@@ -68,7 +68,7 @@ pub(crate) async fn dial<M>(
     let called =
         synod_link::send_introduced(&cluster, Some(to), &address, (&greeting, introduction.as_ref())).await;
     if let (Greeting::Stop(..), Err(error)) = (&*greeting, &called) {
-        warn!(peer = %to, %error, "can't tell an acceptor with a rolled-back disk to stop; retrying");
+        warn!(peer = %to, %error, "can't send a stop request to an acceptor whose disk was rolled back; retrying");
     }
 
     match async { called?.read_greeting().await }.await {

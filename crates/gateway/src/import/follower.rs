@@ -526,8 +526,8 @@ impl Follower {
         if let Some(key) = for_each(Vec::from_iter(keys), check).await?.iter().flatten().next() {
             self.has_diverged = true;
             println!(
-                "WARNING: a client has changed {} at Synod, or its lease has ended there. THEY ARE TWO \
-                 STORES NOW: etcd's changes are still copied, and overwrite Synod's. Stop the clients of \
+                "WARNING: a client has changed {} at Synod, or its lease has ended there. THE TWO STORES HAVE \
+                 DIVERGED: etcd's changes are still copied, and overwrite Synod's. Stop the clients of \
                  either etcd or Synod",
                 excerpt(&escape(key))
             );
@@ -654,7 +654,7 @@ impl Follower {
         self.baseline.claim_until(last);
         self.has_diverged = true;
         println!(
-            "WARNING: {reason}. THEY ARE TWO STORES NOW: etcd and Synod have the same revisions only up \
+            "WARNING: {reason}. THE TWO STORES HAVE DIVERGED: etcd and Synod have the same revisions only up \
              to {}. etcd's changes are still copied, and overwrite Synod's. A client that moves from now \
              on may miss changes or see them twice, and a lock can have a holder in each store. Stop the \
              clients of either etcd or Synod",

@@ -182,7 +182,7 @@ mod tests {
         let mut directory = Directory::open(&test_directory.0).unwrap();
         let file = directory.create("file").unwrap();
         let Some(direct) = file.direct else {
-            return crate::skip::skip("no direct writes on this file system");
+            return crate::skip::skip("this file system doesn't support direct I/O");
         };
         let flags = fcntl_getfl(&direct.file).unwrap();
         assert!(flags.contains(OFlags::DIRECT | OFlags::DSYNC), "{flags:?}");
@@ -213,7 +213,7 @@ mod tests {
         let test_directory = test_directory("slow");
         let mut file = Directory::open(&test_directory.0).unwrap().create("file").unwrap();
         let Some(direct) = &mut file.direct else {
-            return crate::skip::skip("no direct writes on this file system");
+            return crate::skip::skip("this file system doesn't support direct I/O");
         };
         direct.slow_piece = Duration::ZERO;
         assert!(direct.write(0, &slices(&parts(2 * PIECE_BYTES, 0))).unwrap(), "nothing would be saved");

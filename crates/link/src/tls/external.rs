@@ -121,7 +121,7 @@ impl ExternalCertificates {
                 // certificate lacks the host, the peers that dial this member report that
                 // themselves.
                 _ if *file != self.identity[0] && self.must_name_host(&chain[0]) && !has_name(&chain[0], host) => format!(
-                    "the certificate doesn't name the host {host}, so peers can't tell it from a client's \
+                    "the certificate doesn't name the host {host}, so peers can't distinguish it from a client's \
                      certificate. Add that name, or start all members with --peer-cert-allowed-cn (if \
                      the certificate names no host) or --peer-skip-client-san-verification"
                 ),

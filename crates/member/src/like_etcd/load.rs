@@ -191,7 +191,11 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
         error.context(outcome)
     })?;
 
-    warn!("--force-new-cluster is removing the other members, which must stay stopped:\n{}", rescue.report());
+    warn!("--force-new-cluster is removing the other members, which must stay stopped");
+    for line in rescue.report().lines() {
+        let finding = line.split_whitespace().collect::<Vec<_>>().join(" ");
+        warn!(%finding, "--force-new-cluster recovery report");
+    }
     if old.record.served > rescue.last_slot() {
         error!(
             first_slot = %rescue.last_slot().next(),

@@ -158,7 +158,7 @@ pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
         if moved != before {
             info!(
                 ?moved,
-                "these members are reached at the URLs of their flags until the member list is corrected"
+                "connecting to these members at the URLs in their flags until the member list is corrected"
             );
             roles.admit_moved(moved.clone());
         }

@@ -134,7 +134,8 @@ impl Reason {
 
             Reason::LostVote(loss, own, others) => Failure::data(lost_vote(loss, &own, others)).into(),
             Reason::Outdated(own) => Error::new(Failure::data(format!(
-                "S12: this data directory is from before its cluster has grown, and starting from it would create a \
+                "S12: this data directory is from before other members were added to its cluster, and \
+                 starting from it would create a \
                  second cluster\n\
                  hint: check the mount and restore the member's newest directory, or {}. If all other members are \
                  permanently lost, start with --force-new-cluster (if the last start had that flag too, first start \

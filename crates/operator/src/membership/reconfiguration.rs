@@ -217,7 +217,7 @@ pub(super) async fn join_acceptors(
         match cluster.form(acceptor, step, RPC_TIMEOUT).await {
             Ok((Formation::Open { disk, .. }, None)) => drop(disks.insert(acceptor, disk)),
             Ok((_, why)) => {
-                let why = why.unwrap_or_else(|| "it has old data".into());
+                let why = why.unwrap_or_else(|| "its data directory isn't empty".into());
                 return Err(ReconfigurationError::NotEmpty { acceptor, why });
             }
             Err(error) => return Err(ReconfigurationError::NoAnswer { acceptor, address, error }),

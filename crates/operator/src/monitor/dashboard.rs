@@ -172,7 +172,7 @@ pub struct Gap {
     pub from_ms: u64,
     /// When it ended; 0 if it goes on.
     pub to_ms: u64,
-    /// `nobody led for 0.3 s`.
+    /// `no leader for 0.3 s`.
     pub words: String,
 }
 

@@ -113,7 +113,8 @@ fn proposer(samples: &Samples, process: &ProcessSamples, status: &ProposerStatus
             ),
             None => Description::new(
                 "waits to campaign",
-                ["Nobody leads. It campaigns if a quorum of acceptors hears no leader.".into()],
+                ["There is no leader. It starts an election if a quorum of acceptors hears from no leader."
+                    .into()],
             ),
         },
     }
@@ -148,7 +149,7 @@ fn acceptor(
             return waits("admin form".into(), "Its disk is empty: it votes once the cluster is formed.");
         }
         Formation::Prepared { .. } => {
-            return waits("admin form".into(), "The cluster's formation was begun, and isn't finished.");
+            return waits("admin form".into(), "The cluster's formation has started, but hasn't finished.");
         }
         Formation::Earlier(_) => {
             return waits(

@@ -161,7 +161,7 @@ pub(super) fn gaps(samples: &Samples, now: u64) -> Vec<Gap> {
         to_ms: until.map_or(0, |until| now.saturating_sub(until)),
         words: format!("{words} for {}", duration(until.unwrap_or(now).saturating_sub(since))),
     };
-    let leaderless = leaderless(samples).into_iter().map(|interval| gap("nobody led", interval));
+    let leaderless = leaderless(samples).into_iter().map(|interval| gap("no leader", interval));
     let stalled = stalled(samples).into_iter().map(|interval| gap("nothing was chosen", interval));
     let mut gaps: Vec<_> = leaderless.chain(stalled).collect();
     gaps.sort_by_key(|gap| gap.from_ms);

@@ -143,7 +143,7 @@ fn a_healthy_cluster_has_everything_and_nothing_happened() {
     assert_eq!(verdict(&fake.dashboard()).1, "Asking.");
     fake.rounds(20);
     let dashboard = fake.dashboard();
-    let reason = "All 5 acceptors have everything, and 3 are needed.";
+    let reason = "All 5 acceptors are up to date, and 3 are needed.";
     assert_eq!(verdict(&dashboard), (Severity::Good, "Working. 2 more acceptors may fail.", reason));
     assert_eq!((happened(&dashboard), dashboard.gaps.len()), (Vec::new(), 0));
     let Throughput { per_s, seconds, half_within_us, .. } = &dashboard.work;
@@ -167,7 +167,7 @@ fn a_leader_dies_and_another_is_elected() {
     fake.now += 100;
     fake.record(ProposerId(2).into());
     let dashboard = fake.dashboard();
-    assert_eq!((verdict(&dashboard).0, verdict(&dashboard).1), (Severity::Bad, "Nobody leads."));
+    assert_eq!((verdict(&dashboard).0, verdict(&dashboard).1), (Severity::Bad, "There is no leader."));
     assert_eq!(lane(&dashboard, "p1").words, "waits to campaign");
     fake.now += 300;
     fake.leader = Some((3, 5));
@@ -179,7 +179,7 @@ fn a_leader_dies_and_another_is_elected() {
         (1_300, "p2 stopped answering while it led."),
     ];
     assert_eq!(happened(&dashboard), expected);
-    assert_eq!(dashboard.gaps, [Gap { from_ms: 1_300, to_ms: 1_000, words: "nobody led for 0.3 s".into() }]);
+    assert_eq!(dashboard.gaps, [Gap { from_ms: 1_300, to_ms: 1_000, words: "no leader for 0.3 s".into() }]);
     let reason = "Normally 2 could fail, but p2 doesn't answer.";
     assert_eq!(verdict(&dashboard), (Severity::Fair, "Working. 1 more proposer may fail.", reason));
     let names: Vec<_> =
@@ -262,11 +262,11 @@ fn what_doesnt_work_is_said_with_what_to_do() {
     fake.leader = Some((2, 6));
     fake.rounds(1);
     let reason = "No learner is serving. Start l1.";
-    assert_eq!(verdict(&fake.dashboard()), (Severity::Bad, "Nobody can answer clients.", reason));
+    assert_eq!(verdict(&fake.dashboard()), (Severity::Bad, "No learner can serve clients.", reason));
     fake.down = fake.samples.processes.keys().copied().collect();
     fake.rounds(1);
     let reason = "No process answers (a1 at 127.0.0.1:7101: connection refused). Check that the cluster is started, and that this machine can reach it.";
-    assert_eq!(verdict(&fake.dashboard()), (Severity::Bad, "Nobody answers.", reason));
+    assert_eq!(verdict(&fake.dashboard()), (Severity::Bad, "No process answers.", reason));
 }
 
 #[test]

@@ -36,11 +36,11 @@ pub(super) fn verdict(samples: &Samples, now: u64) -> Verdict {
 
 fn outage_verdict(samples: &Samples, assessment: &Assessment, outage: &Problem, now: u64) -> Verdict {
     let sentence = match outage.kind {
-        ProblemKind::Mismatch => "This cluster file doesn't match what runs.",
-        ProblemKind::NoAnswer => "Nobody answers.",
+        ProblemKind::Mismatch => "This cluster file doesn't match the running cluster.",
+        ProblemKind::NoAnswer => "No process answers.",
         ProblemKind::NotFormed => "Not formed yet.",
-        ProblemKind::NoLearner | ProblemKind::Loading => "Nobody can answer clients.",
-        ProblemKind::NoLeader => "Nobody leads.",
+        ProblemKind::NoLearner | ProblemKind::Loading => "No learner can serve clients.",
+        ProblemKind::NoLeader => "There is no leader.",
         ProblemKind::NoReadQuorum => "Nothing can be read.",
         ProblemKind::StoreFull => "The store is full.",
         _ => "Nothing can be written.",
@@ -49,7 +49,7 @@ fn outage_verdict(samples: &Samples, assessment: &Assessment, outage: &Problem, 
     let mut reason = if outage.kind == ProblemKind::NoLeader {
         let gap = events::gaps(samples, now).into_iter().find(|gap| gap.to_ms == 0);
         let time = gap.map_or(String::new(), |gap| format!(" for {}", duration(gap.from_ms)));
-        format!("Nobody has led{time}. An election usually takes less than a second.")
+        format!("There has been no leader{time}. An election usually takes less than a second.")
     } else {
         Vec::from_iter([&outage.text].into_iter().chain(&outage.remedy).map(|text| as_sentence(text)))
             .join(" ")
@@ -97,7 +97,7 @@ fn working_verdict(samples: &Samples, assessment: &Assessment) -> Verdict {
     let problems = Vec::from_iter(problems).join(". Also, ");
     let count = cluster.quorums.count();
     let reason = if problems.is_empty() {
-        format!("All {count} acceptors have everything, and {} are needed.", count - roles[0].best)
+        format!("All {count} acceptors are up to date, and {} are needed.", count - roles[0].best)
     } else if best > more {
         format!("Normally {best} could fail, but {problems}.")
     } else {

@@ -192,7 +192,7 @@ fn link_problems(facts: &Facts, topology: &Topology<'_>, sides: &[Nodes]) -> Vec
 
     if let Some((node, example)) = trials.first() {
         let links = names(trials.iter().map(|(node, trial)| format!("{node}-{}", trial.peer))).join(", ");
-        let text = format!("these links work, but couldn't be connected again: {links} ({node}: {example})");
+        let text = format!("these links are up, but would fail to reconnect: {links} ({node}: {example})");
         let ends = Nodes::from_iter(trials.iter().flat_map(|(node, trial)| [*node, trial.peer]));
         let remedy = "check the certificates, DNS and firewalls at both ends before you restart a member";
         problems.push(ProblemKind::Reconnect.at(impact, text).of(ends).fixed_by(remedy));

@@ -82,7 +82,7 @@ impl Belonging {
             }
             (NodeId::Proposer(_) | NodeId::Learner(_), None) if is_formed && self.0.get(&node)?.is_none() => {
                 Some(
-                    "it takes no part yet: it hasn't reached a quorum of formed acceptors since it started"
+                    "it takes no part yet: since it started, it hasn't reached a quorum of a formed cluster's acceptors"
                         .into(),
                 )
             }

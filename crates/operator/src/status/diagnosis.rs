@@ -148,7 +148,7 @@ impl Diagnosis {
             if topology.survives(&lost) {
                 None
             } else if topology.without_cuts().survives(&lost) {
-                Some("links between the other members are cut")
+                Some("links between the other members are down")
             } else {
                 Some(
                     "the other members need it, because of stale cluster files or an unfinished membership change",
@@ -309,7 +309,7 @@ mod tests {
         assert!(!lines_with_cuts(&[(p2, a3), (l3, a2), (l2, p3)]).contains("not s1"), "l2 relays reads");
         assert_eq!(
             lines_with_cuts(&[(p2, a3), (p3, a2)]),
-            "sites      any one of s2, s3 may be lost; not s1: links between the other members are cut\n\
+            "sites      any one of s2, s3 may be lost; not s1: links between the other members are down\n\
              cut        link p2-a3: both run, but don't reach each other; also between s2 and s3: p3-a2\n"
         );
     }

@@ -124,7 +124,7 @@ pub(super) fn acceptors(
                         Remedy::Recover.worded(deployment)
                     )
                 };
-                format!("{id} isn't open, so it doesn't vote: {remedy}")
+                format!("{id} hasn't joined the cluster, so it doesn't vote: {remedy}")
             })
             .collect(),
     }

@@ -49,7 +49,7 @@ impl Network {
                 return self.on_hello(now, Caller { connection, address, hello, stop: Some(why) });
             }
             Greeting::Stop(hello, why) => {
-                debug!(from = %hello.from, %why, "ignored an order to stop that is outdated, for another disk, or not from a member");
+                debug!(from = %hello.from, %why, "ignored a stop request that is outdated, for another disk, or not from a member");
                 return self.close(connection);
             }
             Greeting::AskBack(request) => Greeting::Made(self.confirm_dials(now, &request)),

@@ -247,7 +247,7 @@ fn explain_refusal(from: NodeId, to: NodeId, reason: ProposeRefusal) -> Explanat
         ),
         ProposeRefusal::NotLeader { leader: None } => Explanation::new(
             format!("{from} can't help {to}."),
-            "It doesn't lead, and knows of nobody who does.",
+            "It isn't the leader, and doesn't know which proposer is.",
         ),
         ProposeRefusal::Malformed => Explanation::new(
             format!("{from} can't read what {to} sent."),
@@ -259,7 +259,7 @@ fn explain_refusal(from: NodeId, to: NodeId, reason: ProposeRefusal) -> Explanat
 const WHY_SNAPSHOTS: &str = "Acceptors drop old slots; a snapshot has the state that they produced.";
 const WHY_DISK_POSITIONS: &str = "A disk that has lost accepted proposals must not count in a quorum.";
 const WHY_RECONFIGURATION: &str = "New acceptors catch up first. Then the old ones accept them as members.";
-const WHY_FORMATION: &str = "Acceptors take part only after all of them know each other's disks.";
+const WHY_FORMATION: &str = "Acceptors vote only after all of them know each other's disks.";
 
 fn slots_in_words(slots: SlotRange) -> String {
     match slots.first == slots.last {

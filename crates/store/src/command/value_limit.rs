@@ -30,7 +30,7 @@ impl<S: Storage> ApplyContext<'_, S> {
             self.apply_state.raised_value_bytes = value_bytes;
             let entry = RaisedLimit { value_bytes }.to_entry(|lease| self.leases.get(lease).is_some());
             self.observer.see_other(entry);
-            info!(slot = %self.apply_state.applied.next(), value_bytes, "raised the size limit for values");
+            info!(slot = %self.apply_state.applied.next(), value_bytes, "raised the value size limit");
         }
 
         // Return the limit in the outcome. Outcomes are part of the state hash, so learners with

@@ -78,7 +78,7 @@ const PROCESS_FAULTS: &[FaultKind] = &[
         ))
     }),
     ("wipe a learner", |targets, random| targets.wipe_learner(TransferVictim::Nobody, random)),
-    ("wipe a learner, kill who gives it a snapshot", |targets, random| {
+    ("wipe a learner, kill the sender of its snapshot", |targets, random| {
         targets.wipe_learner(TransferVictim::Giver, random)
     }),
     ("wipe a learner, kill it during the snapshot", |targets, random| {
@@ -146,7 +146,7 @@ const DISK_AND_NETWORK_FAULTS: &[FaultKind] = &[
     }),
     ("split the network but for a bridge", |targets, random| {
         let (half, bridge) = (targets.random_half(random), targets.sample(RoleKind::Acceptor, 1, random)[0]);
-        let description = format!("but for {bridge}, {} are cut off from the others", names(&half));
+        let description = format!("{} are cut off from the others, except through {bridge}", names(&half));
         targets.partition(description, |one, other| {
             let avoids_bridge = [one, other].iter().all(|end| targets.servers.are_apart(*end, bridge));
             half.contains(&one) && !half.contains(&other) && avoids_bridge

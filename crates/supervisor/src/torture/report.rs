@@ -82,7 +82,7 @@ impl Report {
         let Calls { ok, failed, unknown } = calls;
         let verdict = if self.passed() { "PASS" } else { "FAIL" };
         let mut text = format!(
-            "# Torture: {verdict}\n\n{rounds} rounds in {:.1} minutes, `--seed {seed}`. Clients made {} calls, and every one was checked: \
+            "# Torture: {verdict}\n\n{rounds} rounds in {:.1} minutes, `--seed {seed}`. Clients made {} requests, and every one was checked: \
              {ok} were answered, {failed} failed for certain, {unknown} ended as unknown, all by their deadline. A \
              proposer was elected {elections} times.\n\n",
             seconds / 60.0,

@@ -102,11 +102,11 @@ async fn an_import_of_a_whole_etcd_keeps_its_revisions_and_says_when_they_are_tw
     assert_eq!(all(&gateway).await, all(&etcd).await);
     put(&gateway, "own", "", 0).await;
     put(&etcd, "k3", "later", 0).await;
-    assert!(lines.any(|line| line.contains("TWO STORES NOW")));
+    assert!(lines.any(|line| line.contains("THE TWO STORES HAVE DIVERGED")));
     let (code, printed) = compare();
     assert!(code == 1 && printed.contains("own: only in Synod"), "{printed}");
     assert_eq!(import.wait().unwrap().code(), Some(1));
-    assert!(lines.last().unwrap().contains("THEY ARE TWO STORES"));
+    assert!(lines.last().unwrap().contains("THE TWO STORES HAVE DIVERGED"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

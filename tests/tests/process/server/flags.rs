@@ -279,7 +279,7 @@ fn dialing_certificates(scene: &Scene) {
     for (flags, extensions, words) in [
         (PEER_FILES, LEAF, "lacks clientAuth"),
         (&own, CA, "CA:TRUE"),
-        (&own, LEAF, "can't tell it from a client's"),
+        (&own, LEAF, "can't distinguish it from a client's"),
     ] {
         scene.issue("caller", "ca", "/CN=peer", extensions);
         let said = refusal(scene, &format!("--initial-cluster refused=https://@5,b=https://@6 {flags}"));

@@ -45,12 +45,12 @@ fn a_server_needs_its_cluster_file_and_its_gateways_certificate() {
     });
 
     let damage = [
-        ("in its gateway", "keys/gateway.pem", String::new()),
+        ("its gateway has a certificate problem", "keys/gateway.pem", String::new()),
         ("TOML", "own", "[".into()),
         ("[limits]", "own", format!("{file}\n[limits]\nvalue_bytes = 5000")),
         ("isn't the certificate of", "own", file.replace("first", "second")),
         ("no longer lists", "own", file.replace("id = 2", "id = 4")),
-        ("moves it to", "own", file.replace("@2", "@5")),
+        ("changes its address to", "own", file.replace("@2", "@5")),
         ("`tls` was removed", "own", file.replace("tls = 'keys'", "")),
     ];
     expect_no_reliance(&scene, "shared", &damage);
@@ -101,8 +101,13 @@ fn a_member_in_etcd_mode_checks_its_config_file_and_its_advertised_host() {
                   client-transport-security: { cert-file: own.crt, key-file: own.key }\n";
     scene.write("etcd.yml", config);
     let arguments = ["--like-etcd", "--config-file", "etcd.yml"];
-    let log = scene.folder.join("m1.log");
-    let _member = Process::start(command("synod-server").args(arguments).current_dir(&scene.folder), log);
+    let start = |log: &str| {
+        Process::start(
+            command("synod-server").args(arguments).current_dir(&scene.folder),
+            scene.folder.join(log),
+        )
+    };
+    let member = start("m1.log");
 
     let status = || scene.run("synod", "status --check --cluster m1/member/cluster.toml");
     let check_config = || scene.run("synod-server", "--like-etcd --check-config --config-file etcd.yml");
@@ -125,4 +130,21 @@ fn a_member_in_etcd_mode_checks_its_config_file_and_its_advertised_host() {
         |(passes, text): (bool, String)| !passes && text.contains("doesn't name the advertised host");
     until("a failing check", || lacks_host(status()));
     assert!(lacks_host(check_config()));
+
+    drop(member);
+    let member = start("restarted.log");
+    until("a failing check after a restart", || lacks_host(status()));
+
+    // A load balancer may answer for the missing host.
+    drop(member);
+    scene.write(
+        "etcd.yml",
+        &config.replace("advertise-client-urls: ", "advertise-client-urls: https://elsewhere:2379,"),
+    );
+    let _member = start("balanced.log");
+    until(
+        "only a warning",
+        || matches!(status(), (true, text) if text.contains("doesn't name the advertised host")),
+    );
+    assert!(check_config().0);
 }

@@ -103,7 +103,7 @@ fn a_member_is_taken_at_an_unlisted_url_only_with_its_key_and_while_the_listed_o
         let [first, second, other] = &all;
         found(&all[..2], "").await;
         sleep(2 * SECOND).await;
-        let is_taken = || first.log().contains("reached at the URLs of their flags");
+        let is_taken = || first.log().contains("these members at the URLs in their flags");
         let key = other.directory().join("member/member.key");
 
         // A copy runs beside the member, and then without the key in its place.
@@ -146,7 +146,7 @@ fn s12_a_copy_at_another_url_gets_no_vote_while_the_others_have_a_quorum() {
             second.ready().await;
             first.put("a", "beside the copy").await;
         }
-        assert!(!first.log().contains("reached at the URLs of their flags"), "S12: the copy may vote");
+        assert!(!first.log().contains("these members at the URLs in their flags"), "S12: the copy may vote");
 
         other.kill();
         third.restart("");
@@ -169,7 +169,7 @@ fn s12_even_without_a_quorum_a_copy_does_not_displace_a_member_that_runs() {
         other.restart("");
         sleep(15 * SECOND).await;
         assert!(
-            !first.log().contains("reached at the URLs of their flags"),
+            !first.log().contains("these members at the URLs in their flags"),
             "a copy has displaced a member that runs"
         );
     });

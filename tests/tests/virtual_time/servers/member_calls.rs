@@ -289,12 +289,12 @@ fn s12_a_first_member_that_has_forgotten_the_others_is_no_second_cluster() {
         let led = || crate::seeds::log_of(first.host.address()).matches("became the leader").count();
         let before = led();
         first.restart("");
-        assert!(first.ended().await.contains("from before its cluster has grown"));
+        assert!(first.ended().await.contains("from before other members were added to its cluster"));
         assert_eq!(led(), before, "S12: it has led");
         all[1].put("a", "1").await;
         first.host.isolate();
         first.restart("");
-        assert!(first.ended().await.contains("from before its cluster has grown"));
+        assert!(first.ended().await.contains("from before other members were added to its cluster"));
     });
 }
 

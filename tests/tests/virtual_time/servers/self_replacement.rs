@@ -127,7 +127,7 @@ async fn overtaken(group: &Group, own: usize) {
     as_soon_as(|| {
         member
             .log()
-            .split_once("replaces its lost disk")
+            .split_once("replacing the acceptor's lost disk")
             .is_some_and(|(_, rest)| rest.contains("this acceptor joined the cluster"))
     })
     .await;

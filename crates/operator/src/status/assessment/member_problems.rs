@@ -39,7 +39,10 @@ pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
     let files = |node| facts.reports.get(&node)?.files.as_ref();
     let certificates = grouped(facts, ProblemKind::Certificate, Impact::Unhealthy, |node| {
         let files = files(node)?;
-        let of_gateway = files.gateway_certificate.as_ref().map(|fault| format!("in its gateway, {fault}"));
+        let of_gateway = files
+            .gateway_certificate
+            .as_ref()
+            .map(|fault| format!("its gateway has a certificate problem: {fault}"));
         files.peer_certificate.clone().or(of_gateway)
     });
     problems.extend(certificates.into_iter().map(|it| it.fixed_by("install a valid certificate")));
@@ -90,7 +93,8 @@ fn foreign_callers(facts: &Facts) -> Vec<Problem> {
     let callers = grouped(facts, ProblemKind::ForeignCluster, Impact::Warning, |node| {
         let other = facts.reports.get(&node)?.claimed_by.filter(|other| *other != own)?;
         let text = format!(
-            "another running cluster ({other}) dials this address of cluster {own} as its own member"
+            "another running cluster ({other}) connects to this address of cluster {own}, and expects \
+             one of its own members there"
         );
         (!facts.foreign.contains(&node)).then_some(text)
     });

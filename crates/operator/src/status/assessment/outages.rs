@@ -184,7 +184,7 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
     }
 
     let text = if table.leader.is_some() {
-        "the leader is cut off, and no other is elected yet"
+        "the leader is cut off, and no new leader has been elected yet"
     } else {
         "no leader answers"
     };
