@@ -17,14 +17,16 @@ use synod_protocol::transport::handshake::HandshakeRefusal;
 use synod_protocol::transport::keepalive::STEADY_PING_INTERVAL;
 use synod_protocol::transport::timeouts::HEALTH_GRACE;
 use synod_protocol::{
-    ClusterId, FileReport, HaltCause, HealthReport, Introduction, NodeId, RoleProblem, Rosters, Trouble,
-    TroubleKind,
+    ClusterId, FileReport, HaltCause, HealthReport, Introduction, NodeId, RoleProblem, Rosters, Symptom,
+    Trouble, TroubleKind,
 };
 
 use crate::certificate_check::CertificateCheck;
 use crate::restart_check::Findings;
 
 const NO_LEADER: &str = "it has no contact with a leader";
+const OVERDUE: &str = "its startup checks didn't finish in time, so a recent change to its files may prevent a \
+                       restart; check its disk and its name server";
 
 /// A role's report on its own state and health.
 #[derive(Clone, Debug)]
@@ -102,12 +104,18 @@ impl Examiner {
         if files.is_unusable {
             report.warnings.extend(findings.error.map(|error| format!("a restart would fail: {error}")));
         }
+        if findings.is_overdue {
+            report.warnings.push(OVERDUE.into());
+        }
 
-        // A trial also fails because of a bad certificate, or if the peer is down, slow or cut off.
-        // The report already shows those causes.
+        // A trial also fails because of a bad certificate, or if the peer is down or cut off. The
+        // report already shows those causes. A slow link explains only a timeout.
         for trial in findings.failed_trials {
-            let has_symptom = report.symptoms.iter().any(|symptom| symptom.peer() == Some(trial.peer));
-            if !has_symptom && files.peer_certificate.is_none() {
+            let is_explained = report.symptoms.iter().any(|symptom| {
+                symptom.peer() == Some(trial.peer)
+                    && (trial.error.is_none() || matches!(symptom, Symptom::Unreachable(_)))
+            });
+            if !is_explained && files.peer_certificate.is_none() {
                 report.warnings.push(trial.to_string());
             }
         }

@@ -549,8 +549,13 @@ where
     fn run_chore(&mut self, now: Duration, chore: Chore) -> Result<(), Halt> {
         let complaints = &mut self.process.network.complaints;
         match chore {
+            Chore::ReportTrace(viewer, ask, credit) if ask == synod_link::RESTART_TEST => {
+                let (inputs, mut counters) = (self.transport.inputs().clone(), ask);
+                counters.every = 0;
+                let done = move || inputs.chore(Chore::ReportTrace(viewer, counters, credit));
+                self.restart_check.start(self.transport.cluster(), &self.process.network, done);
+            }
             Chore::ReportTrace(viewer, ask, _credit) => {
-                self.restart_check.on_counters_requested(viewer.1);
                 let events = TraceMessage::Events(
                     TraceReply { health: self.health(), ..self.recorder.report(&ask) }.into(),
                 );
@@ -585,11 +590,6 @@ where
                     session_ttl_ms: tuning.session_ttl_ms,
                 };
                 self.send_control(node, &settings);
-            }
-            Chore::ReportHealth(peer, credit) if self.restart_check.is_due(peer.1) => {
-                let inputs = self.transport.inputs().clone();
-                let done = move || inputs.chore(Chore::ReportHealth(peer, credit));
-                self.restart_check.start(peer.1, self.transport.cluster(), &self.process.network, done);
             }
             Chore::ReportHealth((node, _), _credit) => {
                 self.poll_scrubber(now)?;
@@ -630,6 +630,7 @@ where
                 );
 
                 self.examiner.on_tick(now, &self.process.role, &self.process.network);
+                self.restart_check.on_tick(now, self.transport.cluster(), &self.process.network);
                 self.monitor.log_changes(now, &self.process.network);
                 self.save_placement();
                 self.poll_scrubber(now)?;

@@ -4,31 +4,32 @@
 //! A running process depends on neither, because it has learned the members and holds open
 //! connections. Without this test, a problem could go unnoticed until a restart fails.
 //!
-//! The test runs only for `synod status`, and outside the event loop. The wire protocol has no
-//! separate request for it. In every release, the command opens a connection, asks for the counters
-//! and then asks for the health report. So the test runs before the first health report on such a
-//! connection. Gateways and dashboards, which poll continuously, get the latest result at once.
+//! Everything runs outside the event loop. The startup checks are repeated every few seconds,
+//! because the metrics depend on them. The whole test runs only for `synod status`, which sends
+//! [`synod_link::RESTART_TEST`] and waits. Health reports and scrapes get the latest result at once.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::join_all;
 use synod_link::{FailedTrial, host, try_handshake};
-use synod_process::{ConnectionId, Network};
+use synod_process::Network;
 use synod_protocol::{Cluster, NodeId};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Duration, Instant, timeout};
 
 use crate::startup_check::StartupCheck;
 
 /// How long the result of a test is reused.
 const MAX_AGE: Duration = Duration::from_secs(2);
-/// How long a report waits for the startup checks. Slower checks continue, and their result appears
+/// How long the test waits for the startup checks. Slower checks continue, and their result appears
 /// in later reports. Both timeouts together must stay below the 3 s that `synod status` waits.
 const FILES_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long a trial handshake may take. It allows for one lost SYN.
 const TRIAL_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The number of connections whose requests are remembered.
-const MAX_CONNECTIONS: usize = 256;
+/// The time between two runs of the startup checks, if nobody requests a test.
+const FILES_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a failed trial is reported, if no later test replaces it.
+const TRIAL_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The result of the latest test.
 #[derive(Clone, Debug, Default)]
@@ -37,14 +38,19 @@ pub(crate) struct Findings {
     pub(crate) file: Option<Arc<Cluster>>,
     /// The reason why the role couldn't start or rejoin with its files.
     pub(crate) error: Option<String>,
+    /// Whether a test has stopped waiting for the startup checks, so that `file` and `error` may be
+    /// out of date.
+    pub(crate) is_overdue: bool,
     pub(crate) failed_trials: Vec<FailedTrial>,
+    /// When the latest test ended.
+    tested_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
 struct Shared {
     findings: Mutex<Findings>,
-    /// When the latest test ended. It is locked during a test, so that requests share one.
-    ended_at: tokio::sync::Mutex<Option<Instant>>,
+    /// Locked during a test, so that requests share one.
+    testing: tokio::sync::Mutex<()>,
     /// Locked while the startup checks run, so that checks that hang don't pile up.
     checking: Arc<tokio::sync::Mutex<()>>,
 }
@@ -53,45 +59,37 @@ struct Shared {
 #[derive(Debug, Default)]
 pub(crate) struct RestartCheck {
     shared: Arc<Shared>,
-    /// The connections that have asked for the counters, and whether each has had its test.
-    connections: BTreeMap<ConnectionId, bool>,
+    /// When the startup checks were last due, as a duration since the role started.
+    checked_at: Duration,
 }
 
 impl RestartCheck {
     pub(crate) fn findings(&self) -> Findings {
-        self.shared.findings().clone()
+        let mut findings = self.shared.findings().clone();
+        if findings.tested_at.is_some_and(|at| at.elapsed() > TRIAL_LIFETIME) {
+            findings.failed_trials.clear();
+        }
+        findings
     }
 
-    pub(crate) fn on_counters_requested(&mut self, connection: ConnectionId) {
-        self.connections.entry(connection).or_insert(false);
-        if self.connections.len() > MAX_CONNECTIONS {
-            self.connections.pop_first();
+    /// Starts the startup checks if they are due. `running` is the cluster file with which the
+    /// process started.
+    pub(crate) fn on_tick(&mut self, now: Duration, running: &Cluster, network: &Network) {
+        if now < self.checked_at + FILES_INTERVAL {
+            return;
+        }
+
+        self.checked_at = now;
+        if let Some(check) = StartupCheck::of_this_process()
+            && let Ok(turn) = Arc::clone(&self.shared.checking).try_lock_owned()
+        {
+            host::spawn(Arc::clone(&self.shared).check_files(check, Member::new(running, network), turn));
         }
     }
 
-    /// Whether a health report on this connection must wait for a test.
-    pub(crate) fn is_due(&self, connection: ConnectionId) -> bool {
-        self.connections.get(&connection) == Some(&false)
-    }
-
-    /// Starts the test for this connection, and calls `done` when there is a fresh result.
-    /// `running` is the cluster file with which the process started.
-    pub(crate) fn start(
-        &mut self,
-        connection: ConnectionId,
-        running: &Cluster,
-        network: &Network,
-        done: impl FnOnce() + Send + 'static,
-    ) {
-        self.connections.insert(connection, true);
-        let shared = Arc::clone(&self.shared);
-        let member = Arc::new(Member {
-            node: network.node,
-            running: running.clone(),
-            recorded: network.cluster().address(network.node).map(Into::into),
-            peers: network.connected_dials(),
-        });
-
+    /// Starts the whole test, and calls `done` when there is a fresh result.
+    pub(crate) fn start(&self, running: &Cluster, network: &Network, done: impl FnOnce() + Send + 'static) {
+        let (shared, member) = (Arc::clone(&self.shared), Member::new(running, network));
         host::spawn(async move {
             shared.refresh(&member).await;
             done();
@@ -109,20 +107,36 @@ struct Member {
     peers: Vec<(NodeId, String)>,
 }
 
+impl Member {
+    fn new(running: &Cluster, network: &Network) -> Arc<Member> {
+        Arc::new(Member {
+            node: network.node,
+            running: running.clone(),
+            recorded: network.cluster().address(network.node).map(Into::into),
+            peers: network.connected_dials(),
+        })
+    }
+}
+
 impl Shared {
     fn findings(&self) -> MutexGuard<'_, Findings> {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn refresh(self: &Arc<Self>, member: &Arc<Member>) {
-        let mut ended_at = self.ended_at.lock().await;
-        if ended_at.is_some_and(|at| at.elapsed() < MAX_AGE) {
+        let _turn = self.testing.lock().await;
+        if self.findings().tested_at.is_some_and(|at| at.elapsed() < MAX_AGE) {
             return;
         }
 
-        // After a timeout, the previous result stays until the task replaces it.
-        let checks = host::spawn(Arc::clone(self).check_files(Arc::clone(member)));
-        let _ = timeout(FILES_TIMEOUT, checks).await;
+        // Checks that are already running may have read the files before an edit, so start again.
+        let checks = async {
+            let Some(check) = StartupCheck::of_this_process() else { return };
+            let turn = Arc::clone(&self.checking).lock_owned().await;
+            let _ = host::spawn(Arc::clone(self).check_files(check, Arc::clone(member), turn)).await;
+        };
+        let is_overdue = timeout(FILES_TIMEOUT, checks).await.is_err();
+        self.findings().is_overdue = is_overdue;
 
         // The file on disk may name other certificates than those in use.
         let file = self.findings().file.clone();
@@ -133,16 +147,21 @@ impl Shared {
         }
         let failed = join_all(trials).await.into_iter().filter_map(Result::err).collect();
 
-        self.findings().failed_trials = failed;
-        *ended_at = Some(Instant::now());
+        let mut findings = self.findings();
+        findings.failed_trials = failed;
+        findings.tested_at = Some(Instant::now());
     }
 
-    async fn check_files(self: Arc<Self>, member: Arc<Member>) {
-        let Some(check) = StartupCheck::of_this_process() else { return };
-        let Ok(_turn) = Arc::clone(&self.checking).try_lock_owned() else { return };
+    async fn check_files(
+        self: Arc<Self>,
+        check: Arc<StartupCheck>,
+        member: Arc<Member>,
+        _turn: OwnedMutexGuard<()>,
+    ) {
         let checked = check.run(member.node, &member.running, member.recorded.as_deref()).await;
 
         let mut findings = self.findings();
+        findings.is_overdue = false;
         findings.error = checked.as_ref().err().cloned();
         findings.file = checked.ok().flatten().map(Arc::new);
     }

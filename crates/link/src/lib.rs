@@ -83,4 +83,4 @@ pub use tls::{
 };
 pub use traffic::{received_bytes, sent_bytes};
 #[doc(hidden)]
-pub use trial::{FailedTrial, answers_http, try_handshake};
+pub use trial::{FailedTrial, RESTART_TEST, answers_http, try_handshake};

@@ -3,11 +3,13 @@
 //!
 //! An open connection survives a certificate that the peer would now refuse, and a firewall rule
 //! that applies only to new connections. A trial handshake only asks for the roster, so the peer
-//! doesn't replace the member's open connection.
+//! doesn't replace the member's open connection. For that request, the peer verifies the CA and the
+//! allowed names, but not that an external certificate names the dialing member's host.
 
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
+use synod_protocol::trace::events::TraceRequest;
 use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal};
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,6 +18,11 @@ use tokio::time::{Instant, timeout_at};
 use crate::handshake::send_greeting;
 use crate::socket::Socket;
 use crate::stream;
+
+/// Asks a member to test whether it could restart, and to reply with its counters afterwards. The
+/// result is in its next health report. The wire protocol has no separate message for this, so it
+/// is a request for no trace events that nothing else sends. Release 0.1.5 replies at once.
+pub const RESTART_TEST: TraceRequest = TraceRequest { after: u64::MAX, every: u64::MAX, slot: None };
 
 const PREFIX: &str = "a new connection to ";
 const TIMED_OUT: &str = "timed out";

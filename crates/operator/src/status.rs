@@ -295,6 +295,9 @@ pub(crate) fn duplicate_note(node: NodeId, address: SocketAddr) -> String {
 async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
     let status = connection.status().await?;
     let counters = connection.counters().await?;
+
+    // A process that has answered so far is up, even if these requests time out.
+    let _ = connection.events(synod_link::RESTART_TEST).await;
     let report = connection.health().await.ok().flatten();
     Ok(Answer {
         status,

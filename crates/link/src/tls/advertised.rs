@@ -2,7 +2,8 @@
 //!
 //! A missing host isn't always a mistake: a load balancer may present its own certificate there, or
 //! clients may use another name. So it counts as a fault only if an earlier certificate of the
-//! running process had that host. Otherwise it causes a warning.
+//! running process had that host, or if the certificate names none of the configured hosts, which
+//! also fails `--check-config`. Otherwise it causes a warning.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -108,7 +109,13 @@ impl AdvertisedHosts {
             *named |= has_name(&chain[0], host);
         }
         let selected = hosts.iter().filter(|(_, named)| **named == was_named).map(|(host, _)| host.as_str());
-        MissingHosts::among(&file, &Vec::from_iter(selected))
+        let missing = MissingHosts::among(&file, &Vec::from_iter(selected))?;
+        Some(MissingHosts { are_all_missing: missing.hosts.len() == hosts.len(), ..missing })
+    }
+
+    fn fault(&self) -> Option<MissingHosts> {
+        self.missing(true)
+            .or_else(|| self.missing(false).filter(|it| self.is_configured && it.are_all_missing))
     }
 }
 
@@ -118,14 +125,16 @@ fn of_cluster(cluster: &Cluster) -> Vec<Arc<AdvertisedHosts>> {
 }
 
 /// The advertised hosts that a renewal has dropped from the certificate of this process's gateway.
+/// A restart forgets the earlier certificates, so all configured hosts count if all are missing.
 pub(super) fn lost_hosts(cluster: &Cluster) -> Option<MissingHosts> {
-    of_cluster(cluster).iter().find_map(|advertised| advertised.missing(true))
+    of_cluster(cluster).iter().find_map(|advertised| advertised.fault())
 }
 
 /// A warning, if this process's gateway is configured to advertise a host that its certificate has
-/// never named.
+/// never named, and that isn't a fault.
 pub fn advertised_host_warning(cluster: &Cluster) -> Option<String> {
     let all = of_cluster(cluster);
-    let missing = all.iter().filter(|it| it.is_configured).find_map(|it| it.missing(false))?;
+    let mut configured = all.iter().filter(|it| it.is_configured);
+    let missing = configured.find_map(|it| it.missing(false).filter(|it| !it.are_all_missing))?;
     Some(format!("{missing}, so clients that connect there will refuse it; add the host to the certificate"))
 }

@@ -2,7 +2,8 @@
 //!
 //! The list may also have names that are meant only for certificates or for a load balancer. So an
 //! address that doesn't answer fails `synod status --check` only if the learners remember a gateway
-//! there. Any other causes a warning.
+//! there. Any other causes a warning. A gateway may advertise another address than its entry, so the
+//! check also fails if all the gateways that the learners know have left.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ fn addresses(cards: &[Card]) -> impl Iterator<Item = &str> {
 /// The problems of the gateways that `file` lists. `current` has the cluster's current members.
 pub(super) async fn problems(file: &Cluster, current: &Cluster, known: &Gateways) -> Vec<Problem> {
     let entries = file.gateways.iter().filter_map(|entry| gateway_address(file, current, entry));
-    let mut expected = Vec::from_iter(entries.flat_map(|entry| expand(entry, current, known)));
+    let entries = Vec::from_iter(entries);
+    let mut expected = Vec::from_iter(entries.iter().flat_map(|entry| expand(entry.clone(), current, known)));
     expected.sort();
     expected.dedup();
 
@@ -39,7 +41,21 @@ pub(super) async fn problems(file: &Cluster, current: &Cluster, known: &Gateways
     let answers = join_all(expected.iter().map(|it| synod_link::answers_http(it, PROBE_TIMEOUT))).await;
 
     let silent = expected.iter().zip(answers).filter(|(_, answers)| !answers);
-    silent.map(|(address, _)| problem(address, current, known)).collect()
+    let problems = silent.map(|(address, _)| problem(address, entries.contains(address), current, known));
+    let mut problems = Vec::from_iter(problems);
+
+    if !problems.is_empty() && problems.iter().all(|it| it.impact == Impact::Warning) {
+        problems.extend(none_left(known));
+    }
+    problems
+}
+
+/// The problem of a cluster that had gateways, and has none left.
+fn none_left(known: &Gateways) -> Option<Problem> {
+    let example = addresses(&known.departed).next().filter(|_| known.running.is_empty())?.escape_debug();
+    let text = format!("all gateways are down, including the one that advertised {example}");
+    let remedy = "start a gateway, or remove `gateways` from the cluster file if you need none";
+    Some(ProblemKind::Gateway.at(Impact::Unhealthy, text).fixed_by(remedy))
 }
 
 /// The addresses for which an entry stands. A wildcard entry names none itself. It stands for the
@@ -58,12 +74,18 @@ fn expand(entry: String, current: &Cluster, known: &Gateways) -> Vec<String> {
 }
 
 /// The problem of an address that doesn't answer. Its `nodes` are the learners of the servers on
-/// that host, one of which probably runs the gateway.
-fn problem(address: &str, current: &Cluster, known: &Gateways) -> Problem {
+/// that host, one of which probably runs the gateway. `is_listed` is false if the address was
+/// derived from a wildcard entry.
+fn problem(address: &str, is_listed: bool, current: &Cluster, known: &Gateways) -> Problem {
     let shown = address.escape_debug();
     let problem = if addresses(&known.departed).any(|departed| departed == address) {
         let problem = ProblemKind::Gateway.at(Impact::Unhealthy, format!("the gateway at {shown} is down"));
-        problem.fixed_by("start it, or remove it from `gateways` in the cluster file")
+        problem.fixed_by(if is_listed {
+            "start it, or remove it from `gateways` in the cluster file"
+        } else {
+            "start it, or replace the wildcard under `gateways` in this command's cluster file with the \
+             addresses of the remaining gateways"
+        })
     } else {
         let text = format!("nothing answers at {shown}, which the cluster file lists under `gateways`");
         ProblemKind::Gateway.at(Impact::Warning, text).fixed_by("if a gateway should run there, start it")

@@ -13,6 +13,7 @@ mod alerts;
 mod corrupt_journal;
 mod files;
 mod fleet;
+mod restart_test;
 
 use std::time::Duration;
 
@@ -110,15 +111,21 @@ fn edit_file(fleet: &mut Fleet, index: usize) {
     });
 }
 
-/// Runs a gateway that the operator's file lists, and kills it.
-async fn start_and_kill_gateway(fleet: &mut Fleet) {
+/// Runs a gateway on a new host. Returns the host and the gateway's address.
+async fn start_gateway(fleet: &Fleet) -> (Host, String) {
     let host = Host::add();
     let address = format!("{}:2399", host.address());
-    fleet.file.gateways.push(address.clone());
 
-    let file = fleet.file.clone();
-    host.spawn(async move { Server::bind(&file, &address).await.unwrap().serve().await });
+    let (file, listen) = (fleet.file.clone(), address.clone());
+    host.spawn(async move { Server::bind(&file, &listen).await.unwrap().serve().await });
     sleep(Duration::from_secs(3)).await;
+    (host, address)
+}
+
+/// Runs a gateway that the operator's file lists, and kills it.
+async fn start_and_kill_gateway(fleet: &mut Fleet) {
+    let (host, address) = start_gateway(fleet).await;
+    fleet.file.gateways.push(address);
     until_healthy(fleet).await;
     host.crash();
 }
@@ -400,7 +407,12 @@ fn a_listed_address_fails_the_check_only_if_it_was_a_gateway() {
             sleep(SETTLING).await;
         }
 
+        // The dead gateways may have been listed under this name.
         fleet.file.gateways = vec!["balancer.test:2379".into()];
+        let seen = overview(&fleet.file).await;
+        assert!(seen.defects().concat().contains("all gateways are down"), "the check passes: {seen}");
+
+        start_gateway(&fleet).await;
         let seen = overview(&fleet.file).await;
         assert!(seen.defects().is_empty() && seen.to_string().contains("balancer.test"), "{seen}");
 
