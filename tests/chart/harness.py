@@ -51,8 +51,8 @@ def respond(path: str, objects: list[Object]) -> Object | None:
     return next((it for it in found if it["metadata"]["name"] == name), None)
 
 
-def render_upgrade(chart: Path, live: list[Object], folder: Path, values: Object, release: str = "synod") -> list[Object]:
-    """The objects of an upgrade in a namespace that contains `live`."""
+def render_live(chart: Path, live: list[Object], folder: Path, values: Object, release: str, *flags: str) -> list[Object]:
+    """The objects of `helm template` in a namespace that contains `live`."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -75,8 +75,8 @@ def render_upgrade(chart: Path, live: list[Object], folder: Path, values: Object
             "contexts": [{"name": "it", "context": {"cluster": "it", "namespace": "default"}}],
         }))
         try:
-            flags = ["--kubeconfig", str(config), "--is-upgrade", "--dry-run=server", "--disable-openapi-validation"]
-            return render(chart, *flags, values=values, release=release)
+            connected = ["--kubeconfig", str(config), "--dry-run=server", "--disable-openapi-validation"]
+            return render(chart, *connected, *flags, values=values, release=release)
         finally:
             server.shutdown()
 
@@ -98,3 +98,12 @@ def as_running(objects: list[Object], release: str, unready: tuple[int, ...] = (
         conditions = [{"type": "Ready", "status": str(number not in unready)}]
         live.append({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "status": {"conditions": conditions}})
     return live
+
+
+def as_uninstalled(objects: list[Object], release: str) -> list[Object]:
+    """What `helm uninstall` leaves of a release: its ConfigMap and the members' claims."""
+    live = as_running(objects, release)
+    labels = next(it for it in live if it["kind"] == "StatefulSet")["spec"]["selector"]["matchLabels"]
+    names = [f"data-{it['metadata']['name']}" for it in live if it["kind"] == "Pod"]
+    claims: list[Object] = [{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": it, "labels": labels}} for it in names]
+    return [it for it in live if it["kind"] == "ConfigMap"] + claims

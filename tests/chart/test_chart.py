@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from harness import Object, Refused, as_running, render, render_upgrade
+from harness import Object, Refused, as_running, as_uninstalled, render, render_live
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/synod"
@@ -67,7 +67,7 @@ class ChartTest(unittest.TestCase):
         return parent
 
     def upgrade(self, live: list[Object], values: Object, chart: Path = CHART, release: str = "synod") -> list[Object]:
-        return render_upgrade(chart, live, self.folder, values, release)
+        return render_live(chart, live, self.folder, values, release, "--is-upgrade")
 
     def test_helm_finds_nothing_to_lint(self) -> None:
         values = "image=synod,backup.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true,quota=1Gi"
@@ -108,7 +108,8 @@ class ChartTest(unittest.TestCase):
         self.assertIn('tls = "."', one(objects, "ConfigMap")["data"]["cluster.toml"])
 
     def test_two_aliases_share_no_name_or_selector(self) -> None:
-        objects = render(self.parent(CHART, "etcd", "locks"), values={"etcd": BASE, "locks": BASE})
+        values = {"image": "synod:1", "tls": {"certManager": {"enabled": True}}}
+        objects = render(self.parent(CHART, "etcd", "locks"), values={"etcd": values, "locks": values})
         self.assertEqual(len({(it["kind"], it["metadata"]["name"]) for it in objects}), len(objects))
         self.assertEqual(len({str(it["spec"]["selector"]) for it in objects if it["kind"] == "StatefulSet"}), 2)
 
@@ -175,7 +176,7 @@ class ChartTest(unittest.TestCase):
         for quota, expected in ("1.5Gi", 3 << 29), ("500M", 500_000_000), (4 << 30, 4 << 30), ("off", 0), (False, 0), (0, 0):
             objects = render(CHART, values={**BASE, "quota": quota})
             self.assertEqual(one(objects, "Job")["spec"]["template"]["spec"]["containers"][0]["args"][-1], str(expected))
-            self.assertNotIn("QUOTA", str(server(objects)["env"]))
+            self.assertIn({"name": "SYNOD_INITIAL_QUOTA_BYTES", "value": str(expected)}, server(objects)["env"])
 
     def test_pods_advertise_only_a_name_that_the_certificate_has(self) -> None:
         own, shared = "synod-$(SYNOD_ID).synod-members.default.svc:2379", "synod.default.svc:2379"
@@ -275,7 +276,40 @@ class ChartTest(unittest.TestCase):
         hinted = dict(re.findall(r"--set etcd\.(\w+Override)=(\S+)", str(refusal.exception)))
         values = {"etcd": {**BASE, **hinted}, "global": {"storageClass": "new"}}
         self.assertEqual(identity(self.upgrade(live, values, parent, "shop")), identity(old))
-        self.upgrade(live, {"etcd": {**BASE, "additionalCluster": True}}, parent, "shop")
+
+    def test_confirming_an_additional_cluster_allows_no_later_rename(self) -> None:
+        live = as_running(render(CHART, values=BASE), "synod")
+        values = {**BASE, "fullnameOverride": "second", "additionalCluster": "second"}
+        self.upgrade(live, values)
+        self.assertRaisesRegex(Refused, "would rename", self.upgrade, live, {**values, "fullnameOverride": "third"})
+
+    def test_without_lookup_a_subchart_that_may_be_released_must_choose_its_name(self) -> None:
+        old, parent = render(self.parent(self.released(), "etcd"), values={"etcd": BASE}, release="shop"), self.parent(CHART, "etcd")
+        with self.assertRaisesRegex(Refused, "etcd.nameOverride=synod .*etcd.nameOverride=etcd"):
+            render(parent, values={"etcd": BASE}, release="shop")
+
+        kept, new = (render(parent, values={"etcd": {**BASE, "nameOverride": it}}, release="shop") for it in ("synod", "etcd"))
+        self.assertEqual(identity(kept), identity(old))
+        self.assertEqual(identity(render_live(parent, [], self.folder, {"etcd": BASE}, "shop")), identity(new))
+
+    def test_a_rename_is_refused_while_only_the_volumes_exist(self) -> None:
+        left, renamed = as_uninstalled(render(CHART, values=BASE), "synod"), {**BASE, "fullnameOverride": "other"}
+        for flags in [], ["--is-upgrade"]:
+            with self.assertRaisesRegex(Refused, "would rename the cluster synod to other"):
+                render_live(CHART, left, self.folder, renamed, "synod", *flags)
+
+        # These are served: the same name, another release, deleted claims, and claims of another chart.
+        render_live(CHART, left, self.folder, BASE, "synod")
+        render_live(CHART, left, self.folder, BASE, "staging")
+        for kind in "ConfigMap", "PersistentVolumeClaim":
+            render_live(CHART, [it for it in left if it["kind"] == kind], self.folder, renamed, "synod")
+
+    def test_a_claim_can_ignore_the_global_storage_class(self) -> None:
+        for shared, own, expected in ("fast", "", "fast"), ("fast", "own", "own"), ("fast", "-", None), ("-", "", ""), ("", "", None):
+            storage = {"storage": {"className": own}}
+            objects = render(CHART, values={**BASE, **storage, "backup": {"enabled": True, **storage}, "global": {"storageClass": shared}})
+            for claim in one(objects, "StatefulSet")["spec"]["volumeClaimTemplates"][0], one(objects, "PersistentVolumeClaim"):
+                self.assertEqual(claim["spec"].get("storageClassName"), expected)
 
 
 if __name__ == "__main__":

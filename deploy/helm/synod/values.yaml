@@ -10,8 +10,8 @@ imagePullSecrets: []
 # and the second the whole name. Neither can change after the installation.
 nameOverride: ""
 fullnameOverride: ""
-# Confirms that an upgrade adds this cluster beside another one of the same release, and doesn't rename that one.
-additionalCluster: false
+# To add this cluster beside another one of the same release, set its full name here. That confirms that it is no rename.
+additionalCluster: ""
 
 # 1, 3 or 5. To change it later, see "Change the number of members" in docs/kubernetes.md.
 members: 3
@@ -27,7 +27,7 @@ resources:
   limits: {memory: 1Gi}
 
 # Each member's volume. Kubernetes allows no later change of these values.
-# An empty className selects global.storageClass, or else the default class.
+# An empty className selects global.storageClass, or else the default class. "-" always selects the default class.
 storage:
   className: ""
   size: 20Gi

@@ -63,15 +63,21 @@ pipe
 
 {{/* The specification of a claim, from a `storage` value. `live` is the existing claim or claim template, if any. */}}
 {{- define "synod.claim" -}}
-{{- $class := (.root.Values.global).storageClass | default (.root.Values.global).defaultStorageClass -}}
+{{- $global := (.root.Values.global).storageClass | default (.root.Values.global).defaultStorageClass -}}
+{{- $class := dict -}}
+{{- if .storage.className -}}
+{{- if ne .storage.className "-" }}{{ $class = dict "storageClassName" .storage.className }}{{ end -}}
+{{- else if and $global .live -}}
 {{- /* A claim's class can't change, so a global class applies only to new claims. */ -}}
-{{- if and $class .live -}}
-{{- $class = dig "spec" "storageClassName" "" .live -}}
+{{- $class = pick .live.spec "storageClassName" -}}
+{{- else if $global -}}
+{{- /* As in Bitnami's charts, a global "-" asks for volumes without a class. */ -}}
+{{- $class = dict "storageClassName" (ternary "" $global (eq $global "-")) -}}
 {{- end -}}
 accessModes: [ReadWriteOnce]
 resources: {requests: {storage: {{ .storage.size | quote }}}}
-{{- with .storage.className | default $class }}
-storageClassName: {{ . | quote }}
+{{- range $field, $value := $class }}
+{{ $field }}: {{ quote $value }}
 {{- end }}
 {{- end }}
 

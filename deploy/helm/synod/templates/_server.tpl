@@ -62,8 +62,8 @@ spec:
         - name: SYNOD_ID
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
         {{- /* The server applies this only when it forms a cluster. Checkpoints, journals and history need the rest. */}}
-        {{- if not (or (include "synod.quota" .) (hasKey (.Values.env | default dict) "SYNOD_INITIAL_QUOTA_BYTES")) }}
-        - {name: SYNOD_INITIAL_QUOTA_BYTES, value: {{ div (include "synod.bytes" .Values.storage.size) 10 | quote }}}
+        {{- if not (hasKey (.Values.env | default dict) "SYNOD_INITIAL_QUOTA_BYTES") }}
+        - {name: SYNOD_INITIAL_QUOTA_BYTES, value: {{ include "synod.quota" . | default (div (include "synod.bytes" .Values.storage.size) 10) | quote }}}
         {{- end }}
         {{- range $variable, $value := .Values.env }}
         - {name: {{ quote $variable }}, value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}}

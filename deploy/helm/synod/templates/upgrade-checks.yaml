@@ -1,22 +1,9 @@
-{{- /* Refuses upgrades that would lose the data or the quorum. These checks need `lookup`, so `helm template` skips them. */}}
+{{- /* Refuses upgrades that would change a selector or lose the quorum. These checks need `lookup`, so `helm template` skips them. */}}
 {{- if .Release.IsUpgrade }}
 {{- $name := include "synod.name" . }}
 {{- $namespace := .Release.Namespace }}
 {{- $set := include "synod.set" . }}
 {{- $live := lookup "apps/v1" "StatefulSet" $namespace $name }}
-
-{{- /* The claims are named after the StatefulSet, so under another name the cluster would start empty. */}}
-{{- if not (or $live .Values.additionalCluster) }}
-{{- range (lookup "apps/v1" "StatefulSet" $namespace "").items }}
-{{- $isOwn := dig "metadata" "annotations" "meta.helm.sh/release-name" "" . | eq $.Release.Name }}
-{{- if and $isOwn (has "synod-server" ((first .spec.template.spec.containers).command | default list)) }}
-{{- fail (join "\n" (list
-  (printf "this upgrade would rename the cluster %s to %s, which would start with empty volumes. Nothing was changed." .metadata.name $name)
-  (printf "If %s is meant to be a second cluster in this release, add %sadditionalCluster=true." $name $set)
-  (printf "hint: to keep the cluster, add %snameOverride=%s %[1]sfullnameOverride=%[3]s" $set (get .spec.selector.matchLabels "app.kubernetes.io/name") .metadata.name))) }}
-{{- end }}
-{{- end }}
-{{- end }}
 
 {{- if $live }}
 {{- $app := get $live.spec.selector.matchLabels "app.kubernetes.io/name" }}
