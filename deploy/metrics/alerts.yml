@@ -4,9 +4,8 @@
 # The rules page when `synod status` reports an outage, or when a role that is configured with spare members has none
 # left. A member that Prometheus can't scrape counts as down.
 #
-# In a server, each role's series have the label `node`. Most series of a separate daemon don't, so the rules take its
-# name from synod_info. Release 0.1.5 doesn't export synod_active, synod_reliable, synod_peer_reachable and
-# synod_peer_listed, so the rules use older metrics too.
+# Release 0.1.5 doesn't export synod_active, synod_reliable, synod_peer_reachable and synod_peer_listed, so the rules
+# use older metrics too.
 groups:
   # Each rule may use the results of the rules above it, so they must stay in one group and in this order.
   - name: synod
@@ -15,103 +14,121 @@ groups:
       - record: job:synod:known
         expr: group by (job) ({__name__=~"synod_.+"} or up{job=~".*synod.*"} or up and on (job) last_over_time(job:synod:known[1d]))
 
-      # One role of each process. For a separate daemon, this is its only role.
-      - record: instance:synod:daemon
-        expr: topk by (job, instance) (1, group by (job, instance, node) (synod_info))
-
-      # The links that work in both directions. Each appears twice, with `node` and `peer` swapped. Members report only
-      # their links to other members, so this excludes observers, and processes that have yet to join or were removed.
-      - record: link:synod:reachable
+      # The running roles, with their names in `member`. Synod exports the name as `node`. Prometheus renames that label
+      # to `exported_node` if the job adds its own `node`, as many Kubernetes jobs do.
+      - record: instance:synod:role
         expr: >-
-          max by (job, node, peer) (
-            synod_peer_reachable or synod_peer_up{node!=""}
-            or synod_peer_up{node=""} * on (job, instance) group_left (node) instance:synod:daemon)
+          label_replace(label_replace(group by (job, instance, node, exported_node) (synod_info),
+            "member", "$1", "node", "(.+)"), "member", "$1", "exported_node", "(.+)")
+
+      # Multiplying a series by this adds `member` to it. In a server, each role's series have its name. Most series of a
+      # separate daemon don't, but it has only one role.
+      - record: instance:synod:member
+        expr: >-
+          instance:synod:role or on (job, instance, node, exported_node)
+          (group by (job, instance, node, exported_node) ({__name__=~"synod_.+"}) unless on (job, instance) synod_role_up)
+            * on (job, instance) group_left (member) topk by (job, instance) (1, instance:synod:role)
+
+      # The links that work in both directions. Each appears twice, with `member` and `peer` swapped. Members report only
+      # their links to other members, so this excludes observers, and processes that have yet to join or were removed.
+      - record: instance:synod:reachable
+        expr: >-
+          max by (job, instance, member, peer) (
+            synod_peer_reachable * on (job, instance, node, exported_node) group_left (member) instance:synod:member)
+          or max by (job, instance, member, peer) (
+            synod_peer_up * on (job, instance, node, exported_node) group_left (member) instance:synod:member)
       - record: link:synod:connected
         expr: >-
-          link:synod:reachable == 1 and on (job, node, peer) label_replace(label_replace(label_replace(
-            link:synod:reachable == 1, "swap", "$1", "node", "(.+)"), "node", "$1", "peer", "(.+)"), "peer", "$1", "swap", "(.+)")
+          group by (job, member, peer) (instance:synod:reachable == 1)
+          and on (job, member, peer) label_replace(label_replace(label_replace(instance:synod:reachable == 1,
+            "swap", "$1", "member", "(.+)"), "member", "$1", "peer", "(.+)"), "peer", "$1", "swap", "(.+)")
 
-      # The configured members, including those that are down, and the number of acceptors in a quorum. Only connected
-      # members are asked, because other processes may have an outdated list.
+      # Only connected members are asked about the cluster. Another process may be left over from before a restore or a
+      # membership change, and may even have the name of a member.
+      - record: instance:synod:connected
+        expr: >-
+          instance:synod:member and on (job, instance, member)
+          (instance:synod:reachable == 1 and on (job, member, peer) link:synod:connected)
+
+      # The configured members, including those that are down, and the number of acceptors in a quorum.
       - record: peer:synod:member
-        expr: group by (job, peer) (link:synod:reachable and on (job, node) link:synod:connected)
+        expr: group by (job, peer) (instance:synod:reachable and on (job, instance, member) instance:synod:connected)
       - record: job:synod:quorum
         expr: >-
-          max by (job) (
-            (synod_quorum{node!=""} or synod_quorum{node=""} * on (job, instance) group_left (node) instance:synod:daemon)
-            and on (job, node) link:synod:connected)
+          max by (job) (synod_quorum and on (job, instance, node, exported_node) instance:synod:connected)
           or max by (job) (synod_quorum)
 
       # The acceptors have dropped the slots below the floor. Learners are scraped at other moments than acceptors, so
       # they are compared with a floor that is older than their own samples.
       - record: job:synod:floor_slot
-        expr: max by (job) (min_over_time(synod_acceptor_floor_slot[2m]) and synod_acceptor_floor_slot)
+        expr: >-
+          max by (job) (
+            min_over_time(synod_acceptor_floor_slot[2m]) and on (job, instance, node, exported_node) instance:synod:connected)
 
       # A member is active if it can do its job. It is reliable if the cluster could also depend on it after another
       # member has failed.
-      - record: instance:synod:inactive
+      - record: instance:synod:active
         expr: >-
-          group by (job, instance, node) (
+          instance:synod:role unless on (job, instance, member) (
             synod_active == 0 or synod_acceptor_open == 0 or synod_acceptor_disk_full == 1
             or synod_learner_in_doubt == 1 or synod_learner_transferred_bytes > 0
             or synod_learner_known_slot - synod_learner_applied_slot > 1000
-            or synod_learner_applied_slot + 1 < on (job) group_left job:synod:floor_slot)
-      - record: instance:synod:unreliable
+            or synod_learner_applied_slot + 1 < on (job) group_left job:synod:floor_slot
+          ) * on (job, instance, node, exported_node) group_left (member) instance:synod:member
+      - record: instance:synod:reliable
         expr: >-
-          group by (job, instance, node) (
-            instance:synod:inactive or synod_reliable == 0 or (synod_healthy == 0 unless synod_reliable)
+          instance:synod:active unless on (job, instance, member) (
+            synod_reliable == 0 or (synod_healthy == 0 unless synod_reliable)
             or synod_corrupt == 1 or synod_learner_disk_full == 1
-            or synod_learner_synced_slot + 1 < on (job) group_left job:synod:floor_slot)
+            or synod_learner_synced_slot + 1 < on (job) group_left job:synod:floor_slot
+          ) * on (job, instance, node, exported_node) group_left (member) instance:synod:member
 
-      # The same members by name. The name is in both `node` and `peer`, to match either end of a link.
-      - record: node:synod:active
-        expr: >-
-          label_replace(group by (job, node) (
-            synod_info unless on (job, instance, node) instance:synod:inactive
-            unless on (job, instance) instance:synod:inactive{node=""}), "peer", "$1", "node", "(.+)")
-      - record: node:synod:reliable
-        expr: >-
-          label_replace(group by (job, node) (
-            synod_info unless on (job, instance, node) instance:synod:unreliable
-            unless on (job, instance) instance:synod:unreliable{node=""}), "peer", "$1", "node", "(.+)")
+      # The links between such members.
       - record: link:synod:active
-        expr: link:synod:connected and on (job, node) node:synod:active and on (job, peer) node:synod:active
+        expr: >-
+          link:synod:connected and on (job, member) instance:synod:active
+          and on (job, peer) label_replace(instance:synod:active, "peer", "$1", "member", "(.+)")
       - record: link:synod:reliable
-        expr: link:synod:connected and on (job, node) node:synod:reliable and on (job, peer) node:synod:reliable
+        expr: >-
+          link:synod:connected and on (job, member) instance:synod:reliable
+          and on (job, peer) label_replace(instance:synod:reliable, "peer", "$1", "member", "(.+)")
 
       # The cluster serves if its leader reaches a quorum and a learner, and some learner reaches a quorum. A leader
       # doesn't count if it has had slots in flight for two minutes without getting one chosen.
-      - record: node:synod:has_quorum
-        expr: count by (job, node) (link:synod:active{peer=~"a.+"}) >= on (job) group_left job:synod:quorum
-      - record: instance:synod:leader
+      - record: member:synod:has_quorum
+        expr: count by (job, member) (link:synod:active{peer=~"a.+"}) >= on (job) group_left job:synod:quorum
+      - record: member:synod:leader
         expr: >-
-          group by (job, instance, node) (
+          group by (job, member) ((
             synod_proposer_leading == 1 unless (
               min_over_time(synod_proposer_slots_in_flight[2m]) > 0 and changes(synod_proposer_chosen_slot[2m]) == 0
-              and count_over_time(synod_proposer_chosen_slot[2m]) > 1))
+              and count_over_time(synod_proposer_chosen_slot[2m]) > 1)
+          ) * on (job, instance, node, exported_node) group_left (member) instance:synod:member)
       - record: job:synod:serving
         expr: >-
           group by (job) (
-            link:synod:active{peer=~"l.+"}
-            and on (job, node) (instance:synod:leader or synod_info and on (job, instance) instance:synod:leader{node=""})
-            and on (job, node) node:synod:has_quorum
-            and on (job) node:synod:has_quorum{node=~"l.+"})
+            link:synod:active{peer=~"l.+"} and on (job, member) member:synod:leader
+            and on (job, member) member:synod:has_quorum and on (job) member:synod:has_quorum{member=~"l.+"})
 
       # How many acceptors each proposer and learner could lose. It needs a quorum, and to find the others after a
       # restart, it needs one acceptor that its cluster file lists.
-      - record: node:synod:spare_acceptors
+      - record: member:synod:listed_acceptors
+        expr: >-
+          count by (job, member) (
+            link:synod:reliable{peer=~"a.+"} unless on (job, member, peer)
+            (synod_peer_listed == 0) * on (job, instance, node, exported_node) group_left (member) instance:synod:connected)
+      - record: member:synod:spare_acceptors
         expr: >-
           label_replace(
-            count by (job, node) (link:synod:reliable{peer=~"a.+"}) - on (job) group_left job:synod:quorum
-            <= count by (job, node) (link:synod:reliable{peer=~"a.+"} unless on (job, node, peer) synod_peer_listed == 0) - 1
-            or count by (job, node) (link:synod:reliable{peer=~"a.+"} unless on (job, node, peer) synod_peer_listed == 0) - 1,
-          "peer", "$1", "node", "(.+)")
+            count by (job, member) (link:synod:reliable{peer=~"a.+"}) - on (job) group_left job:synod:quorum
+            <= member:synod:listed_acceptors - 1 or member:synod:listed_acceptors - 1,
+          "peer", "$1", "member", "(.+)")
 
-      # The pairs of a proposer (`node`) and a learner (`peer`) that could serve together.
+      # The pairs of a proposer (`member`) and a learner (`peer`) that could serve together.
       - record: link:synod:could_serve
         expr: >-
-          link:synod:reliable{node=~"p.+", peer=~"l.+"}
-          and on (job, node) node:synod:spare_acceptors >= 0 and on (job, peer) node:synod:spare_acceptors >= 0
+          link:synod:reliable{member=~"p.+", peer=~"l.+"}
+          and on (job, member) member:synod:spare_acceptors >= 0 and on (job, peer) member:synod:spare_acceptors >= 0
 
       # A job that consists of separate gateways has no proposers, so its gateways say whether there is a leader.
       - alert: SynodNoLeader
@@ -127,7 +144,7 @@ groups:
       # This compares samples from several scrapes, so it waits longer. It doesn't repeat the page above.
       - alert: SynodUnavailable
         expr: >-
-          group by (job) (synod_info) unless job:synod:serving
+          group by (job) (instance:synod:role{member=~"[apl][0-9]+"}) unless job:synod:serving
           unless on (job) ALERTS{alertname="SynodNoLeader", alertstate="firing"}
         for: 1m
         labels: { severity: page }
@@ -148,10 +165,13 @@ groups:
       # An acceptor counts once, even if its server is scraped at several ports.
       - alert: SynodNoMoreFailures
         expr: >-
-          (sum by (job) (synod_acceptor_open{node=""} or max by (job, node) (synod_acceptor_open{node!=""})) <= job:synod:quorum
+          (sum by (job) (
+              max by (job, exported_node) (synod_acceptor_open{exported_node!=""})
+              or max by (job, node) (synod_acceptor_open{exported_node="", node=~"a[0-9]+"})
+              or synod_acceptor_open{exported_node="", node!~"a[0-9]+"}) <= job:synod:quorum
             or group by (job) (peer:synod:member) unless job:synod:outage unless on (job) (
               link:synod:could_serve unless on (job) max by (job) (synod_spare_disks{kind="acceptor"}) == 0
-              and on (job, node) node:synod:spare_acceptors > 0 and on (job, peer) node:synod:spare_acceptors > 0))
+              and on (job, member) member:synod:spare_acceptors > 0 and on (job, peer) member:synod:spare_acceptors > 0))
           unless count by (job) (peer:synod:member{peer=~"a.+"}) <= job:synod:quorum
         for: 2m
         labels: { severity: page }
@@ -160,7 +180,7 @@ groups:
       - alert: SynodNoSpareProposer
         expr: >-
           count by (job) (peer:synod:member{peer=~"p.+"}) > 1 unless job:synod:outage
-          unless count by (job) (group by (job, node) (link:synod:could_serve)) > 1
+          unless count by (job) (group by (job, member) (link:synod:could_serve)) > 1
         for: 2m
         labels: { severity: page }
         annotations:
@@ -243,12 +263,12 @@ groups:
       - alert: SynodSlowLink
         expr: >-
           synod_peer_slow == 1 unless on (job, peer) label_replace(
-          synod_slow{node!=""} == 1 or (synod_info and on (job, instance) synod_slow{node=""} == 1), "peer", "$1", "node", "(.+)")
+            instance:synod:member and on (job, instance, node, exported_node) synod_slow == 1, "peer", "$1", "member", "(.+)")
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.peer }} answers {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} late or not at all. Check the network between them, and the log of {{ $labels.peer }} for a hanging disk."
       - alert: SynodLinkDown
-        expr: synod_peer_up == 0 and on (job, peer) label_replace(synod_info, "peer", "$1", "node", "(.+)")
+        expr: synod_peer_up == 0 and on (job, peer) label_replace(instance:synod:role, "peer", "$1", "member", "(.+)")
         for: 5s
         labels: { severity: ticket }
         annotations:

@@ -272,3 +272,60 @@ tests:
         eval_time: 18m
         exp_samples:
           - { labels: '{job="synod", alertname="SynodUnavailable"}', value: 1 }
+
+  - name: the job adds its own `node` label to a server, whose learner later stops working
+    interval: 1m
+    input_series:
+      - { series: 'synod_info{job="synod", instance="s1", node="host", exported_node="a1"}', values: "1x9" }
+      - { series: 'synod_info{job="synod", instance="s1", node="host", exported_node="p1"}', values: "1x9" }
+      - { series: 'synod_info{job="synod", instance="s1", node="host", exported_node="l1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="s1", node="host", exported_node="a1", peer="p1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="s1", node="host", exported_node="a1", peer="l1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="s1", node="host", exported_node="p1", peer="a1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="s1", node="host", exported_node="p1", peer="l1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="s1", node="host", exported_node="l1", peer="a1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="s1", node="host", exported_node="l1", peer="p1"}', values: "1x9" }
+      - { series: 'synod_quorum{job="synod", instance="s1", node="host", exported_node="a1"}', values: "1x9" }
+      - { series: 'synod_acceptor_open{job="synod", instance="s1", node="host", exported_node="a1"}', values: "1x9" }
+      - { series: 'synod_proposer_leading{job="synod", instance="s1", node="host", exported_node="p1"}', values: "1x9" }
+      - { series: 'synod_active{job="synod", instance="s1", node="host", exported_node="l1"}', values: "1x4 0x4" }
+    promql_expr_test:
+      - expr: group by (job, alertname) (ALERTS{severity="page", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: group by (job, alertname) (ALERTS{severity="page", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{job="synod", alertname="SynodUnavailable"}', value: 1 }
+
+  - name: an acceptor from before a restore has a higher floor and the name of a member, whose floor rises later
+    interval: 1m
+    input_series:
+      - { series: 'synod_info{job="synod", instance="a1", node="a1"}', values: "1x9" }
+      - { series: 'synod_info{job="synod", instance="p1", node="p1"}', values: "1x9" }
+      - { series: 'synod_info{job="synod", instance="l1", node="l1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="a1", peer="p1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="a1", peer="l1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="p1", peer="a1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="p1", peer="l1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="l1", peer="a1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="l1", peer="p1"}', values: "1x9" }
+      - { series: 'synod_quorum{job="synod", instance="a1"}', values: "1x9" }
+      - { series: 'synod_acceptor_open{job="synod", instance="a1"}', values: "1x9" }
+      - { series: 'synod_acceptor_floor_slot{job="synod", instance="a1"}', values: "1x4 500x4" }
+      - { series: 'synod_proposer_leading{job="synod", instance="p1"}', values: "1x9" }
+      - { series: 'synod_learner_applied_slot{job="synod", instance="l1"}', values: "10x9" }
+      - { series: 'synod_info{job="synod", instance="old", node="a1"}', values: "1x9" }
+      - { series: 'synod_peer_up{job="synod", instance="old", peer="p1"}', values: "0x9" }
+      - { series: 'synod_peer_up{job="synod", instance="old", peer="p2"}', values: "0x9" }
+      - { series: 'synod_quorum{job="synod", instance="old"}', values: "2x9" }
+      - { series: 'synod_acceptor_open{job="synod", instance="old"}', values: "1x9" }
+      - { series: 'synod_acceptor_floor_slot{job="synod", instance="old"}', values: "9000x9" }
+    promql_expr_test:
+      - expr: group by (job, alertname) (ALERTS{severity="page", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: group by (job, alertname) (ALERTS{severity="page", alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{job="synod", alertname="SynodUnavailable"}', value: 1 }

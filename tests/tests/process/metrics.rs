@@ -112,7 +112,7 @@ async fn processes_report_their_metrics_and_readiness() {
     for _ in 0..5 {
         assert_eq!(start(&page), start(&get(&daemons, l1, "/metrics").await.1));
     }
-    assert_eq!(missing_from(&reported), ["synod_role_up"], "only a server has that");
+    assert_eq!(missing_from(&reported), ["synod_healthy", "synod_role_up"], "only a server has these");
     daemons.kill(AcceptorId(1));
     daemons.kill(AcceptorId(2));
     for node in [p1, l1] {

@@ -2,7 +2,8 @@
 //!
 //! Each seed scrapes a cluster before and after degrading it, and has promtool evaluate the rules.
 //! Both states are jobs of one Prometheus, as two clusters would be. Further jobs have only the
-//! metrics of release 0.1.5, on all processes or on half of them. In each job, these must hold:
+//! metrics of release 0.1.5, on all processes or on half of them. Some seeds give all targets a
+//! `node` label, which collides with Synod's. In each job, these must hold:
 //!
 //! 1. An outage pages, and nothing else is called an outage.
 //! 2. A role's alert pages if the role is configured with spare members, and has none left.
@@ -40,6 +41,33 @@ enum Upgrade {
     NotBegun,
 }
 
+impl Upgrade {
+    fn is_old(self, process: usize) -> bool {
+        self == Upgrade::NotBegun || (self == Upgrade::Halfway && process & 1 == 0)
+    }
+}
+
+/// Whether the scrape job gives its targets a `node` label, as many Kubernetes jobs do.
+#[derive(Clone, Copy, Debug)]
+enum TargetLabel {
+    Absent,
+    /// Prometheus renames Synod's label to `exported_node`.
+    Wins,
+    /// With `honor_labels`, only the series without Synod's label get the target's.
+    Yields,
+}
+
+impl TargetLabel {
+    /// The labels that Prometheus stores for a sample that has these `labels` on the page.
+    fn apply(self, labels: &str) -> String {
+        match self {
+            TargetLabel::Absent => labels.into(),
+            TargetLabel::Yields if labels.contains("node=") => labels.into(),
+            _ => format!("node=\"host\",{}", labels.replace("node=", "exported_node=")),
+        }
+    }
+}
+
 /// The part of an assessment that decides what must page.
 #[derive(Debug, PartialEq)]
 struct Verdict {
@@ -64,7 +92,7 @@ impl Verdict {
     }
 
     /// PromQL queries that return nothing if the alerts of `job` agree with this verdict.
-    fn violations(&self, job: &str, upgrade: Upgrade) -> Vec<String> {
+    fn violations(&self, job: &str, upgrade: Upgrade, hides_full_disk: bool) -> Vec<String> {
         let pages = |names: &str| {
             format!("ALERTS{{job='{job}', severity='page', alertstate='firing', alertname=~'{names}'}}")
         };
@@ -81,7 +109,8 @@ impl Verdict {
         }
 
         // Nothing in the metrics of release 0.1.5 shows a stale cluster file.
-        let is_visible = upgrade == Upgrade::Finished || !self.problems.contains(&ProblemKind::StaleFile);
+        let hides_file = upgrade != Upgrade::Finished && self.problems.contains(&ProblemKind::StaleFile);
+        let is_visible = !hides_file && !hides_full_disk;
         let mut violations = vec![pages(OUTAGE_ALERTS)];
         for (alert, is_exhausted) in self.exhausted {
             if is_exhausted && is_visible {
@@ -121,19 +150,28 @@ impl Observation {
         panic!("the assessment keeps changing");
     }
 
+    /// Whether a separate acceptor of release 0.1.5 has a full disk, but hasn't refused a vote
+    /// since it started. Its metrics are then those of a healthy acceptor.
+    fn hides_full_disk(&self, upgrade: Upgrade) -> bool {
+        let signs = ["synod_active 0", "synod_acceptor_open 1", "synod_acceptor_disk_full 0"];
+        let has_signs = |page: &str| signs.iter().all(|sign| page.lines().any(|line| line == *sign));
+        let mut pages = self.scrapes[SCRAPES - 1].iter().enumerate();
+        pages.any(|(index, page)| upgrade.is_old(index) && page.as_deref().is_some_and(has_signs))
+    }
+
     /// The scrapes as promtool's input series.
-    fn series(&self, job: &str, upgrade: Upgrade) -> Vec<Value> {
+    fn series(&self, job: &str, upgrade: Upgrade, target: TargetLabel) -> Vec<Value> {
         let mut series = BTreeMap::<String, [&str; SCRAPES]>::new();
         for (minute, pages) in self.scrapes.iter().enumerate() {
             for (index, page) in pages.iter().enumerate() {
-                let is_old = upgrade == Upgrade::NotBegun || (upgrade == Upgrade::Halfway && index % 2 == 0);
                 let up = if page.is_some() { "up 1" } else { "up 0" };
                 for line in
                     page.iter().flat_map(|page| page.lines()).filter(|line| is_needed(line)).chain([up])
                 {
                     let (selector, value) = line.rsplit_once(' ').unwrap();
                     let (name, labels) = selector.split_once('{').unwrap_or((selector, "}"));
-                    if !(is_old && NEW_IN_0_1_6.contains(&name)) {
+                    if !(upgrade.is_old(index) && NEW_IN_0_1_6.contains(&name)) {
+                        let labels = target.apply(labels);
                         let selector = format!("{name}{{job=\"{job}\",instance=\"host{index}\",{labels}");
                         series.entry(selector).or_insert(["stale"; SCRAPES])[minute] = value;
                     }
@@ -164,13 +202,18 @@ async fn scrape(fleet: &Fleet, index: usize) -> Option<String> {
 }
 
 fn assert_alerts_agree(before: &Observation, after: &Observation) {
+    let target = each_of("TARGET_LABEL", &[TargetLabel::Absent, TargetLabel::Wins, TargetLabel::Yields]);
     let mut series = Vec::new();
     let mut queries = Vec::new();
     for (name, observation) in [("before", before), ("after", after)] {
         for upgrade in [Upgrade::Finished, Upgrade::Halfway, Upgrade::NotBegun] {
             let job = format!("synod-{name}-{upgrade:?}");
-            series.extend(observation.series(&job, upgrade));
-            queries.extend(observation.verdict.violations(&job, upgrade));
+            series.extend(observation.series(&job, upgrade, target));
+            queries.extend(observation.verdict.violations(
+                &job,
+                upgrade,
+                observation.hides_full_disk(upgrade),
+            ));
         }
     }
 
@@ -223,6 +266,9 @@ fn alerts_agree_with_the_assessment() {
             Layout::Servers | Layout::TwoNames => vec![PeerName, OwnName],
             Layout::Etcd => vec![],
         });
+        if layout != Layout::Etcd {
+            kinds.extend([EditedFile, EditedFile]);
+        }
         let mut faults = some(kinds, [1, 1, 2, 3][below(4)]);
         faults.sort();
         faults.dedup();
