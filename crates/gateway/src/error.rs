@@ -179,8 +179,9 @@ impl From<EtcdError> for Status {
             }
             EtcdError::KeyNotFound => with_prefix(Code::InvalidArgument, "key not found"),
             EtcdError::ResponseTooLarge { max_bytes } => Status::resource_exhausted(format!(
-                "the results would take too much memory: this server allows {max_bytes} bytes; read the keys outside a \
-                 transaction, or give the server more memory"
+                "the results would take too much memory: this server's limit for one response is {} MiB\n\
+                 hint: read the keys with range requests outside a transaction, or raise the server's memory limit",
+                max_bytes >> 20
             )),
             EtcdError::Busy | EtcdError::OverBudget => {
                 with_prefix(Code::ResourceExhausted, "too many requests")

@@ -119,7 +119,7 @@ impl CallContext {
         let mut attached = self.client.list(KeyRange::all()).attached_to(lease).selecting(only_keys);
         while let Some(found) = attached.next().await? {
             share.add_result(size_of::<Bytes>() + found.key.len())?;
-            share.check_quota()?;
+            share.check_quota(share.result_bytes())?;
             keys.push(found.key);
         }
         Ok(keys)

@@ -39,9 +39,9 @@ const AUTHORIZATION_TTL: Duration = Duration::from_secs(10);
 /// Determines how many [scans](CallerLimiter::begin_scan) a tenant may run at once: its memory
 /// quota divided by this size, but at least two.
 const QUOTA_BYTES_PER_SCAN: usize = 8 << 20;
-/// Determines two limits for the whole process: the number of concurrent scans, and the number of
-/// jobs on blocking threads. Each limit is the process's memory limit divided by this size, but at
-/// least two. For example, 1 GiB allows 8 scans and 8 jobs.
+/// Determines three limits for the whole process: the numbers of concurrent scans, of sorted
+/// passes, and of jobs on blocking threads. Each limit is the process's memory limit divided by
+/// this size, but at least two. For example, 1 GiB allows 8 of each.
 const MEMORY_BYTES_PER_JOB: u64 = 128 << 20;
 
 /// A tenant: the unit of fair scheduling and of the memory quota.
@@ -63,6 +63,8 @@ pub(crate) struct Limiters {
     responses: ResponseBudget,
     /// Permits for scans, shared by all tenants.
     scans: Semaphore,
+    /// Permits for [sorted passes](CallerLimiter::begin_sort), shared by all tenants.
+    sorts: Semaphore,
     /// Permits for jobs on blocking threads. Each job takes memory for a stack and for a copy of
     /// its message.
     offloaded_jobs: Arc<Semaphore>,
@@ -86,6 +88,8 @@ pub(crate) struct CallerLimiter {
     shares: AtomicUsize,
     /// Permits for the tenant's scans.
     scans: Semaphore,
+    /// The permit for the tenant's sorted pass.
+    sorts: Semaphore,
     /// Permits for the tenant's expensive jobs, of which two may run at once: see
     /// [`CallerLimiter::begin_job`] and [`CallerLimiter::offload`].
     jobs: Arc<Semaphore>,
@@ -107,6 +111,7 @@ impl Limiters {
             quota_total: QuotaTotal::new(memory_bytes, quota_bytes),
             responses: ResponseBudget::new(memory_bytes, quota_bytes),
             scans: Semaphore::new(max_jobs),
+            sorts: Semaphore::new(max_jobs),
             offloaded_jobs: Semaphore::new(max_jobs).into(),
         })
     }
@@ -134,6 +139,7 @@ impl Limiters {
             reserved_bytes: 0.into(),
             shares: 0.into(),
             scans: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_SCAN).clamp(2, 1 << 20)),
+            sorts: Semaphore::new(1),
             jobs: Semaphore::new(2).into(),
             password_checks: Semaphore::new(2),
             authorized_at: None.into(),
@@ -264,12 +270,31 @@ mod tests {
     #[test]
     fn i14_all_quotas_together_leave_memory_for_a_modest_tenant() {
         let shared = Limiters::new(&Tuning { held_bytes: 128 << 20, ..Tuning::default() }, 256 << 20);
-        let [first, second] = ["first", "second"].map(|name| shared.of(Caller::User(name.into())));
-        let held = first.reserve(128 << 20).unwrap();
-        assert!(second.reserve(20 << 20).is_err(), "I14: the quotas add up to more than the memory");
-        assert!(second.reserve(6 << 20).is_ok(), "A8: one large request is refused");
+        let [greedy, second, third, last] =
+            [1, 2, 3, 4].map(|name| shared.of(Caller::User(name.to_string())));
+        let held = greedy.reserve(128 << 20).unwrap();
+        assert!(second.reserve(40 << 20).is_err(), "I14: the quotas add up to more than the memory");
 
+        let reserve =
+            [&second, &third].map(|it| it.reserve(30 << 20).expect("A8: a modest tenant is refused"));
+        assert!(last.reserve(20 << 20).is_err(), "I14: the reserve has no limit");
+        assert!(last.reserve(6 << 20).is_ok(), "A8: one large request is refused");
+
+        // The greedy tenant doesn't get back what it frees while the others need the memory.
         drop(held);
+        assert!(greedy.reserve(100 << 20).is_err());
+        drop(reserve);
         assert!(second.reserve(128 << 20).is_ok());
+    }
+
+    #[test]
+    fn a8_sorted_passes_hold_up_neither_watchers_nor_other_tenants() {
+        let shared = Limiters::new(&Tuning::default(), 256 << 20);
+        let [busy, other] = [1, 2].map(|name| shared.of(Caller::User(name.to_string())));
+        let _first = busy.begin_sort().now_or_never().unwrap();
+        assert!(busy.begin_sort().now_or_never().is_none(), "A8: one tenant takes all permits");
+
+        let _second = other.begin_sort().now_or_never().expect("A8: another tenant waits");
+        assert!(other.begin_scan().now_or_never().is_some(), "A8: a watcher waits");
     }
 }

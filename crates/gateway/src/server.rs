@@ -387,11 +387,18 @@ async fn run_worker(
 /// Completes once no short RPC has been in progress for [`DRAIN_QUIET`], and all responses that
 /// have begun are sent. All RPCs are short except streams, `Lock` and `Campaign`.
 async fn until_quiet(limiters: &Limiters, unsent: &Unsent) {
+    let mut linger_until = Instant::now();
     loop {
         let before = metrics::short_calls();
+        let is_sending = || limiters.has_large_responses() || unsent.is_marked();
+        let was_sending = is_sending();
         tokio::time::sleep(DRAIN_QUIET).await;
-        let is_sending = limiters.has_large_responses() || unsent.is_marked();
-        if before.open == 0 && before == metrics::short_calls() && !is_sending {
+
+        // A response counts as sent once the kernel has it, so its client needs some more time.
+        if was_sending || is_sending() {
+            linger_until = Instant::now() + connection::LINGER;
+        }
+        if before.open == 0 && before == metrics::short_calls() && Instant::now() >= linger_until {
             return;
         }
     }

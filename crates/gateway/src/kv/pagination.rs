@@ -269,9 +269,9 @@ impl KeyOrderPager {
             return Ok(PAGE_BYTES.get().saturating_sub(page_bytes) + self.cursor.reply_bytes);
         }
 
-        // All entries have arrived, so this doesn't wait.
+        // All entries have arrived, so this doesn't wait. The lookahead is charged already.
         let mut rest = self.list.fork();
-        let mut bytes = self.lookahead.as_ref().map_or(0, memory_bytes);
+        let mut bytes = 0;
         while let Some(kv) = rest.next().await?.map(key_value) {
             bytes += memory_bytes(&kv);
         }
@@ -332,8 +332,10 @@ impl KeyOrderPager {
             if let Some(share) = &mut share
                 && let Err(error) = share.add_buffer(memory_bytes(&kv))
             {
-                // Let the request wait once, for all the memory that it needs.
-                share.expect_buffer(self.later_bytes(bytes).await? + memory_bytes(&kv));
+                // Let the request wait once, for all the memory that it needs. If the lookahead
+                // hasn't arrived yet, assume that it is as large as this entry.
+                let lookahead_bytes = if self.list.has_last_page() { 0 } else { memory_bytes(&kv) };
+                share.expect_buffer(self.later_bytes(bytes).await? + lookahead_bytes);
                 return Err(error);
             }
 

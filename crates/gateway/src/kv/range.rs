@@ -167,8 +167,12 @@ impl CallContext {
                 return Ok(RangeResponse { kvs, ..page });
             }
             if bytes > MAX_BYTES {
-                let text = "the response is too large: read the keys outside a transaction, or set a limit";
-                return Err(EtcdError::new(Code::ResourceExhausted, text));
+                let text = format!(
+                    "the response is too large: a range in a transaction can return at most {} MiB\n\
+                     hint: read the keys outside a transaction, or set a limit on the range",
+                    MAX_BYTES >> 20
+                );
+                return Err(EtcdError::new(Code::ResourceExhausted, &text));
             }
         }
     }

@@ -36,10 +36,8 @@ use crate::list_keeper::ListKeeper;
 /// The memory that one pass may use.
 const PASS_BYTES: Cap<usize> = Cap::size(16 << 20, 100..=400);
 /// If a pass has left out the values, a page has at most this many keys, because each value needs a
-/// separate read.
+/// separate read. A request whose limit is at most this number asks for *a few keys*.
 const MAX_FETCHED_KEYS: Cap<usize> = Cap::size(256, 1..=3);
-/// A read whose limit is at most this number returns far less than it scans.
-const FEW_KEYS: Cap<usize> = Cap::size(16, 1..=2);
 
 /// An entry that is ordered by the request's sort order.
 #[derive(Clone, PartialEq, Eq)]
@@ -135,7 +133,7 @@ impl SortedPager {
     /// Reads the next page, as [`KeyOrderPager::next`] does.
     pub(crate) async fn next(&mut self, share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         match share {
-            Some(share) if self.scan.is_none() && self.remaining <= FEW_KEYS.get() => {
+            Some(share) if self.scan.is_none() && self.remaining <= MAX_FETCHED_KEYS.get() => {
                 self.select_few(share).await
             }
             share => self.read_page(share).await,
@@ -151,7 +149,7 @@ impl SortedPager {
         let page = match first_attempt {
             Err(EtcdError::OverBudget) => {
                 *self = unread;
-                let _permits = share.limiter().begin_scan().await;
+                let _permits = share.limiter().begin_sort().await;
                 self.read_page(None).await?
             }
             page => page?,
@@ -159,7 +157,8 @@ impl SortedPager {
 
         let mut bytes = page.kvs.iter().map(memory_bytes).sum();
         if page.header.is_none() {
-            bytes += PAGE_BYTES.get() + self.start.reply_bytes() + self.heap_bytes() / 2;
+            let buffered_bytes: usize = self.buffered.as_slice().iter().map(|it| memory_bytes(&it.0)).sum();
+            bytes += PAGE_BYTES.get() + self.start.reply_bytes() + self.heap_bytes().max(buffered_bytes) / 2;
         }
         share.add_buffer(bytes)?;
         Ok(page)

@@ -139,10 +139,11 @@ impl CallContext {
 
         loop {
             match self.run_txn(&request, as_reads, share).await {
-                Err(EtcdError::OverBudget) => {}
+                Err(EtcdError::OverBudget) => share.wait_to_retry(0).await?,
+                // Like a range, a read-only transaction also waits if the learner is out of memory.
+                Err(error) if as_reads.is_some() => share.wait_after(error).await?,
                 result => return result,
             }
-            share.wait_to_retry(0).await?;
         }
     }
 
@@ -312,6 +313,7 @@ impl CallContext {
         let mut prefetched = Vec::new();
         let mut guards = Guards::default();
         let mut changed = None;
+        let mut total_bytes = 0;
 
         let operations = operations(request);
         let historical = Vec::from_iter(operations.iter().filter_map(|operation| match operation {
@@ -365,7 +367,8 @@ impl CallContext {
                 Some(Prefetched::Current(record)) => record.value.len(),
                 Some(Prefetched::Refused(..)) | None => 0,
             };
-            share.check_quota()?;
+            total_bytes += bytes;
+            share.check_quota(total_bytes)?;
             self.limiter.take_turn(bytes).await;
         }
 

@@ -107,22 +107,26 @@ impl CallContext {
                 Err(EtcdError::Busy) => {}
                 Err(EtcdError::OverBudget) => {
                     let waited = share.wait_to_retry(prefetched_bytes).await;
-                    waited
-                        .map_err(|_| taken_effect_error(revision, "need memory that other responses hold"))?;
+                    waited.map_err(|_| {
+                        taken_effect_error(revision, "other responses are using the server's memory")
+                    })?;
                 }
                 Err(EtcdError::ResponseTooLarge { .. }) => {
-                    return Err(taken_effect_error(revision, "are too large for this server's memory"));
+                    return Err(taken_effect_error(
+                        revision,
+                        "they are too large for the server's memory limit",
+                    ));
                 }
                 // Don't report this error as a timeout. Clients would retry the request, and each
                 // retry would write again, and probably fail in the same way.
                 Err(EtcdError::MemoryQuota) => {
-                    return Err(taken_effect_error(revision, "are too large for held_bytes"));
-                }
-                Err(EtcdError::Compacted) => {
                     return Err(taken_effect_error(
                         revision,
-                        "need the previous revision, which is compacted",
+                        "they are too large for the memory quota, held_bytes",
                     ));
+                }
+                Err(EtcdError::Compacted) => {
+                    return Err(taken_effect_error(revision, "the previous revision has been compacted"));
                 }
                 outcome @ (Ok(_) | Err(EtcdError::Internal(_))) => return outcome,
                 // The transaction has taken effect, but most errors would suggest that it hasn't.
@@ -166,11 +170,12 @@ fn read_bytes(steps: &[StepResult]) -> usize {
 }
 
 /// Returns the error for a transaction that has taken effect, but whose results can't be returned.
-/// `reason` completes the sentence "its results ...".
+/// `reason` completes the sentence "its results can't be returned because ...".
 fn taken_effect_error(revision: Revision, reason: &str) -> EtcdError {
     EtcdError::Other(Status::failed_precondition(format!(
-        "the transaction has taken effect at revision {}, but its results {reason}. Don't retry it. Read \
-         the keys outside a transaction instead (their previous values are at revision {})",
+        "the transaction has taken effect at revision {}, but its results can't be returned because \
+         {reason}\nhint: don't retry the transaction. Read the keys outside a transaction instead \
+         (their previous values are at revision {}, until it is compacted)",
         etcd_revision(revision),
         etcd_revision(revision) - 1
     )))
@@ -187,6 +192,8 @@ struct Replay<'a> {
     put: BTreeMap<&'a Bytes, (&'a Bytes, Option<LeaseId>)>,
     /// The ranges that have been deleted, sorted by their first keys.
     deleted: Vec<&'a KeyRange>,
+    /// The bytes of results that `share` had before the replay.
+    prefetched_bytes: usize,
     share: &'a mut Share,
 }
 
@@ -200,7 +207,13 @@ impl<'a> Replay<'a> {
     ) -> Self {
         let put = BTreeMap::new();
         let deleted = Vec::new();
-        Replay { ctx, client, before, consistency, put, deleted, share }
+        let prefetched_bytes = share.result_bytes();
+        Replay { ctx, client, before, consistency, put, deleted, prefetched_bytes, share }
+    }
+
+    /// Fails if the replay's own results are too large for the tenant's memory quota.
+    fn check_quota(&self) -> Result<(), EtcdError> {
+        self.share.check_quota(self.share.result_bytes() - self.prefetched_bytes)
     }
 
     /// Replays `plan`. `succeeded` is the result of its outermost conditions, if that is known
@@ -277,7 +290,7 @@ impl<'a> Replay<'a> {
                 Some(response) => {
                     let bytes = response.kvs.iter().map(memory_bytes).sum();
                     self.share.add_result(bytes)?;
-                    self.share.check_quota()?;
+                    self.check_quota()?;
                     response
                 }
                 None => self.read(&key_range(&range.key, &range.range_end), range).await?,
@@ -341,7 +354,7 @@ impl<'a> Replay<'a> {
         if !request.count_only && !request.keys_only {
             let bytes = kvs.iter().map(memory_bytes).sum();
             self.share.add_result(bytes)?;
-            self.share.check_quota()?;
+            self.check_quota()?;
         }
 
         for part in undeleted_parts(keys, &self.deleted) {
@@ -349,7 +362,7 @@ impl<'a> Replay<'a> {
             let mut pager = RangePager::new(cursor);
             loop {
                 let page = pager.next_result(self.share).await?;
-                self.share.check_quota()?;
+                self.check_quota()?;
                 kvs.extend(page.kvs.into_iter().filter(|kv| !self.put.contains_key(&kv.key)));
                 if page.header.is_some() {
                     if is_unchanged {

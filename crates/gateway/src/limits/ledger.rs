@@ -98,9 +98,12 @@ impl Ledger {
             .is_some_and(|own| own.bytes > 0 && (self.is_blocked || !own.waiting.is_empty()))
     }
 
-    /// Whether three quarters of the budget are free, and the tenant holds less than `max_bytes`.
+    /// Whether three quarters of the budget are free and aren't being saved for a waiting response,
+    /// and the tenant holds less than `max_bytes`.
     pub(super) fn has_plenty(&self, account: u64, max_bytes: usize) -> bool {
-        self.used_bytes <= self.total_bytes / 4 && self.others(account, Holding::default()).0 < max_bytes
+        !self.is_blocked
+            && self.used_bytes <= self.total_bytes / 4
+            && self.others(account, Holding::default()).0 < max_bytes
     }
 
     /// Raises `held` to the claim, if that is possible without waiting. `has_turn` says that the

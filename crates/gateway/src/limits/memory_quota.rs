@@ -27,12 +27,15 @@ pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
 /// The unit in which a tenant's memory is added to the [`QuotaTotal`]. It is so large that small
 /// requests rarely touch the total, which all threads share.
 const STEP_BYTES: usize = 256 << 10;
-/// A tenant may use this much of its quota even if the [`QuotaTotal`] is at its limit. That is
-/// enough for a request with a large value.
+/// A tenant may use this much of its quota even if the [`QuotaTotal`] has no reserve left.
+/// That is enough for a request with a large value.
 const ASSURED_BYTES: usize = 8 << 20;
 
 /// The memory that counts against the quotas of all tenants together. Each quota may be half of the
 /// process's memory, so the quotas alone wouldn't bound it.
+///
+/// One tenant can reach the limit alone. So there is a *reserve* beyond the limit, of half its
+/// size, for the tenants that use at most a quarter of the limit.
 #[derive(Debug)]
 pub(super) struct QuotaTotal {
     max_steps: usize,
@@ -50,9 +53,14 @@ impl QuotaTotal {
     #[inline]
     fn record(&self, before: usize, after: usize) -> bool {
         let change = (after / STEP_BYTES).cast_signed() - (before / STEP_BYTES).cast_signed();
-        change == 0
-            || self.steps.fetch_add(change, Relaxed) + change <= self.max_steps.cast_signed()
-            || after <= ASSURED_BYTES
+        if change == 0 {
+            return true;
+        }
+
+        let steps = self.steps.fetch_add(change, Relaxed) + change;
+        let is_modest = after / STEP_BYTES <= self.max_steps / 4;
+        let reserve_steps = if is_modest { self.max_steps / 2 } else { 0 };
+        steps <= (self.max_steps + reserve_steps).cast_signed() || after <= ASSURED_BYTES
     }
 }
 
@@ -92,6 +100,12 @@ impl CallerLimiter {
     /// fetch from the history. A scan must never wait for a client or for the response budget.
     pub(crate) async fn begin_scan(&self) -> Option<[SemaphorePermit<'_>; 2]> {
         Some([self.scans.acquire().await.ok()?, self.shared.scans.acquire().await.ok()?])
+    }
+
+    /// Like [`CallerLimiter::begin_scan`], for one pass of a sorted read. A pass takes far longer
+    /// than other scans, so it has permits of its own, and a tenant runs only one at a time.
+    pub(crate) async fn begin_sort(&self) -> Option<[SemaphorePermit<'_>; 2]> {
+        Some([self.sorts.acquire().await.ok()?, self.shared.sorts.acquire().await.ok()?])
     }
 
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, EtcdError> {

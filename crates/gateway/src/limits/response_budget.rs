@@ -104,10 +104,10 @@ impl Share {
         self.cover()
     }
 
-    /// Fails if the results exceed three quarters of the tenant's memory quota. Use this for
+    /// Fails if `bytes` of results exceed three quarters of the tenant's memory quota. Use this for
     /// results that are collected from several reads. A single value must always be readable.
-    pub(crate) fn check_quota(&self) -> Result<(), EtcdError> {
-        if self.result_bytes > self.limiter.shared.quota_bytes / 4 * 3 {
+    pub(crate) fn check_quota(&self, bytes: usize) -> Result<(), EtcdError> {
+        if bytes > self.limiter.shared.quota_bytes / 4 * 3 {
             return Err(EtcdError::MemoryQuota);
         }
         Ok(())
@@ -378,6 +378,17 @@ mod tests {
         assert!(waiting.as_mut().now_or_never().is_none());
         let large = take(&other, 20 * MIB).now_or_never().expect("A8: another tenant waits");
         assert!(large.is_ok() && greedy.is_contested() && !other.is_contested());
+    }
+
+    #[tokio::test]
+    async fn a8_optional_buffers_leave_the_memory_that_a_waiting_response_needs() {
+        let [lister, large] = callers(256 << 20);
+        let mut list = take(&lister, 8 * MIB).await.unwrap();
+        assert!(list.add_optional_buffer(MIB));
+
+        let mut waiting = pin!(take(&large, 29 * MIB));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert!(!list.add_optional_buffer(MIB), "A8: the largest response can starve");
     }
 
     #[tokio::test(start_paused = true)]

@@ -226,14 +226,18 @@ impl Download {
         // charge only half.
         let mut share = Share::new(&ctx.limiter);
         let (contents, first, list, keeper) = loop {
-            if share.add_buffer(buffer_bytes / 2).is_ok() {
+            let attempt = async {
+                share.add_buffer(buffer_bytes / 2)?;
                 let Moment { state, first, list, keeper } = Moment::read(&ctx, consistency).await?;
                 let contents = Contents::of(&ctx, state, consistency);
-                if share.add_buffer(contents.memory_bytes() / 2).is_ok() {
-                    break (contents, first, list, keeper);
-                }
-            }
-            share.wait_to_retry(0).await?;
+                share.add_buffer(contents.memory_bytes() / 2)?;
+                Ok::<_, EtcdError>((contents, first, list, keeper))
+            };
+            let error = match attempt.await {
+                Ok(begun) => break begun,
+                Err(error) => error,
+            };
+            share.wait_after(error).await?;
         };
         share.trim();
         let second_list = list.fork();

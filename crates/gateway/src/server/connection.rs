@@ -47,8 +47,9 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may take after the TLS handshake to send its first request, or to complete the
 /// HTTP/2 handshake.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a gateway that is shutting down waits for an HTTP/2 client to close its connection.
-const LINGER: Duration = Duration::from_secs(1);
+/// How long a gateway that is shutting down keeps a connection open after its last response, so
+/// that the client can read the end of it.
+pub(super) const LINGER: Duration = Duration::from_secs(1);
 
 /// etcd's error message for a JSON request whose client certificate has a common name.
 const IGNORED_SUBJECT: &str =

@@ -100,8 +100,7 @@ impl Supervised {
 async fn evict_if_stalled(unwritten: Weak<ReadProgress>, limiter: Arc<CallerLimiter>, origin: Origin) {
     while let Some(idle_time) = unwritten.upgrade().map(|progress| progress.idle_time()) {
         if idle_time >= MAX_STALL && limiter.is_contested() {
-            return origin
-                .evict("it has stopped reading a response, and other requests wait for that memory");
+            return origin.evict("the client stopped reading a response whose memory other requests need");
         }
         sleep(CHECK_INTERVAL).await;
     }

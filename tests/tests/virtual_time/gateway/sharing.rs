@@ -99,6 +99,10 @@ async fn ask_modestly(connection: &Connection, keys: usize) {
         assert_eq!(response.expect("A8: a small response waits").kvs[0].value, "small");
     }
 
+    let last_keys = RangeRequest { limit: 20, sort_order: 2, keys_only: true, ..list() };
+    let response = timeout(AT_ONCE, read(connection.unary(RANGE, &last_keys).await, Duration::ZERO)).await;
+    assert_eq!(response.expect("A8: a read of the last keys waits").kvs.len(), keys + 1);
+
     let short = RangeRequest { key: "kz".into(), ..list() };
     let mut stream = connection.unary("/etcdserverpb.KV/RangeStream", &short).await;
     let page = timeout(AT_ONCE, stream.next::<RangeStreamResponse>()).await;
@@ -256,13 +260,17 @@ fn a_stopping_gateway_finishes_the_list_that_it_has_begun() {
             Server::bind_in_memory_limit(&cluster, ports, settings, Some(MEMORY_BYTES)).await.unwrap();
 
         let begin = async {
-            let mut call = Connection::open(&server.address).await.unary(RANGE, &list()).await;
+            // The watch keeps the connection from closing by itself.
+            let connection = Connection::open(&server.address).await;
+            let mut stream = connection.call("/etcdserverpb.Watch/Watch", &[]).await;
+            watch(&mut stream, false).await;
+            let mut call = connection.unary(RANGE, &list()).await;
             call.begin().await.unwrap();
-            call
+            (call, stream)
         };
-        let mut call = tokio::select! {
+        let (mut call, mut stream) = tokio::select! {
             biased;
-            call = begin => call,
+            begun = begin => begun,
             never = server.serve() => match never {},
         };
         server.close();
@@ -270,5 +278,11 @@ fn a_stopping_gateway_finishes_the_list_that_it_has_begun() {
         sleep(Duration::from_secs(3)).await;
         let all = call.next::<RangeResponse>().await;
         assert_eq!(all.expect("the list was cut off").expect("the list was cut off").kvs.len(), KEYS + 1);
+
+        // On a real network, the end of the list could still be in the gateway's socket.
+        let early = timeout(AT_ONCE, stream.next::<WatchResponse>()).await;
+        assert!(early.is_err(), "the gateway didn't linger after the list: {early:?}");
+        let end = timeout(Duration::from_secs(6), stream.next::<WatchResponse>()).await;
+        assert!(!matches!(end, Err(_) | Ok(Ok(Some(_)))), "the watch didn't end: {end:?}");
     });
 }
