@@ -6,7 +6,8 @@
 //!
 //! Everything runs outside the event loop. The startup checks are repeated every few seconds,
 //! because the metrics depend on them. The whole test runs only for `synod status`, which sends
-//! [`synod_link::RESTART_TEST`] and waits. Health reports and scrapes get the latest result at once.
+//! [`synod_link::RESTART_TEST`] and waits. Health reports and scrapes get the latest result at
+//! once.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

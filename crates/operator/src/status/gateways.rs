@@ -2,8 +2,8 @@
 //!
 //! The list may also have names that are meant only for certificates or for a load balancer. So an
 //! address that doesn't answer fails `synod status --check` only if the learners remember a gateway
-//! there. Any other causes a warning. A gateway may advertise another address than its entry, so the
-//! check also fails if all the gateways that the learners know have left.
+//! there. Any other causes a warning. A gateway may advertise another address than its entry, so
+//! the check also fails if all the gateways that the learners know have left.
 
 use std::time::Duration;
 

@@ -146,7 +146,7 @@ fn the_verdict_says_why() {
         ("..---", "no quorum: 3 of 5 acceptors needed, 2 up"),
         (
             "..w--",
-            "no quorum: 3 of 5 acceptors needed, 2 up; a3 hasn't joined the cluster, so it doesn't vote: mount its disk, or if too many disks are lost, see `synod admin recover`",
+            "no quorum: 3 of 5 acceptors needed, 2 up; a3 hasn't joined the cluster, so it doesn't vote: mount its disk, or if too many disks are lost, recover the data into a new cluster with `synod admin recover`",
         ),
         (
             "..p--",
