@@ -64,6 +64,9 @@ const WRITE_BYTES: u64 = 1 << 20;
 /// The *sparse index* records the location of one page about every this many bytes. A lookup starts
 /// at such a page, and reads page headers sequentially from there.
 const INDEX_INTERVAL_BYTES: Cap<u64> = Cap::size(512 << 10, 200..=5_000);
+/// Each byte of a new page lets this many more bytes of the index count towards the history's
+/// limits. A page's own index is smaller, so the count catches up with an index of older pages.
+const INDEX_BYTES_PER_PAGE_BYTE: u64 = 2;
 /// The number of page headers that are cached. They take 2 MB, and describe 1 GB of history.
 const MAX_CACHED_HEADERS: Cap<usize> = Cap::size(16_000, 1..=30);
 
@@ -135,6 +138,9 @@ struct FileSet {
     compacted: Revision,
     /// The oldest revision that a list in progress is reading.
     listed: Option<Revision>,
+    /// At most this many bytes of the index count towards the history's limits. The number grows
+    /// only with new pages, so that building the index for a reader doesn't drop what it reads.
+    counted_index_bytes: u64,
     /// When the last warning was logged that the disk is too small for the history, in seconds
     /// since 1970.
     warned_s: Option<u64>,
@@ -396,6 +402,7 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         let mut file_set = lock(&self.file_set);
         file_set.times_us.1 = file_set.times_us.1.max(page.head.to.time_us);
         file_set.pending_bytes += page.head.bytes;
+        file_set.counted_index_bytes += INDEX_BYTES_PER_PAGE_BYTE * page.head.bytes;
         file_set.pending.push_back(page);
         if file_set.pending_bytes >= WRITE_BYTES.min(self.max_bytes / 4) {
             (self.wake_writer)();

@@ -255,6 +255,11 @@ impl Admission {
         !self.scheduler.is_active() || self.scheduler.take_turn(client, bytes)
     }
 
+    /// Whether a new request of this client would have its turn in this step. Charges nothing.
+    pub(crate) fn has_credit(&self, client: ClientId) -> bool {
+        self.scheduler.has_credit(client)
+    }
+
     /// Queues a job until [`Admission::next_job`] returns it.
     pub(crate) fn defer(&mut self, client: ClientId, job: Job) {
         self.scheduler.defer(client, job);

@@ -54,6 +54,8 @@ use unsynced::{MIN_BATCHED_WATCHES, SharedScan};
 /// The work that one step may spend on watches with recent cursors. It exceeds `MAX_STEP_BYTES`,
 /// because those watches share their events, which makes their replies cheap for their size.
 const MAX_RECENT_BYTES: u64 = 4 * MAX_STEP_BYTES;
+/// The work of looking up a watch's single key with the disk engine.
+const DISK_LOOKUP_BYTES: u64 = 16 << 10;
 /// The estimated duration of a step that serves unsynced watches, in milliseconds.
 const STEP_MS: u64 = 4;
 /// The longest time for which a watch is postponed, in milliseconds.
@@ -96,6 +98,15 @@ pub(crate) struct WatchContext<'a, S: Storage> {
 /// version 3 on. At lower versions, only the history does.
 fn is_restored<S: Storage>(history: &History, state: &State<S>) -> bool {
     state.machine.is_restored() || history.is_restored()
+}
+
+/// Lets a storage on disk read in parallel the single keys of as many watches as one step serves.
+fn read_ahead<S: Storage>(watches: &[(Watcher, WatchRequest)], state: &State<S>) {
+    if S::IS_SLOW && watches.len() > 1 {
+        let keys = watches.iter().filter_map(|(_, watch)| watch.keys.single());
+        let keys = keys.filter(|key| key.len() as u64 <= state.config.limits.key_bytes);
+        state.machine.storage().expect(keys.take((MAX_STEP_BYTES / DISK_LOOKUP_BYTES) as usize));
+    }
 }
 
 /// Reorders watches so that the tenants take turns (A8: no user can take all resources).
@@ -155,6 +166,7 @@ impl Watches {
 
         // These watches have their own budget, so that neither kind starves the other.
         let far_behind = interleave_tenants(far_behind, context.admission);
+        read_ahead(&far_behind, context.state);
         self.handle_unsynced(far_behind, None, MAX_STEP_BYTES, context, effects);
     }
 
@@ -223,6 +235,10 @@ impl Watches {
         } else if after.revision >= newest {
             no_events()
         } else {
+            if S::IS_SLOW && shared.is_none() && keys.single().is_some() {
+                admission.charge_work(from, DISK_LOOKUP_BYTES);
+            }
+
             let work_before = history.work_bytes();
             let scanned = unsynced::scan(&keys, after, old_values, shared, history, state);
             admission.charge_work(from, history.work_bytes() - work_before);

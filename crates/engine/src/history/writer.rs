@@ -248,7 +248,8 @@ impl FileSet {
             (bytes, disk_bytes) = (bytes + file.page_bytes, disk_bytes + file.bytes);
         }
 
-        let mut index_bytes = self.first().map_or(0, |first| index.bytes_from(first.spot));
+        let total_index_bytes = self.first().map_or(0, |first| index.bytes_from(first.spot));
+        let mut index_bytes = total_index_bytes.min(self.counted_index_bytes);
         let mut removals = 0;
         while bytes + index_bytes > max_bytes {
             let files = self.files.iter().map(|it| (it.from, it.page_bytes, it.bytes, it.written_s));
@@ -265,7 +266,7 @@ impl FileSet {
 
             // Keep at least half of the budget. One run of the index may be larger than a small
             // budget, so the index may account for only half of that.
-            let later_index_bytes = index.bytes_from(next.spot);
+            let later_index_bytes = index.bytes_from(next.spot).min(index_bytes);
             let remaining_bytes = bytes - oldest_bytes + later_index_bytes;
             if remaining_bytes < max_bytes / 2 || bytes - oldest_bytes < max_bytes / 4 {
                 break;
@@ -325,6 +326,8 @@ impl FileSet {
             index_bytes = later_index_bytes;
             self.times_us.0 = next.time_us;
         }
+
+        self.counted_index_bytes = index_bytes;
         bytes
     }
 

@@ -92,7 +92,8 @@ impl Prefetcher {
         }
     }
 
-    /// Reads `keys` from the tree in parallel.
+    /// Reads `keys` from the tree in parallel. Stops once their values fill half of the cache,
+    /// because further values would evict the first ones before they are used.
     pub(super) fn read(&self, tables: &Arc<Tables>, mut keys: Vec<&[u8]>) -> Prefetched {
         keys.dedup();
         let tree_keys = Vec::from_iter(keys.iter().map(|key| encoding::record_key(key)));
@@ -102,17 +103,21 @@ impl Prefetcher {
         // Caps may differ between threads, so the readers use the caller's.
         let max_value_bytes = MAX_VALUE_BYTES.get();
         let max_total_bytes = MAX_TOTAL_BYTES.get();
-        let read = move |number: usize| {
-            let tree_key = &tree_keys[number];
+        let read_one = move |tree_key: &[u8], total_bytes: &AtomicUsize| {
             let Ok(stored) = shared_tables.get(tree_key) else { return Entry::Dropped };
             let Some(stored) = stored else { return Entry::Kept(None) };
-            if stored.len() > max_value_bytes
-                || total_bytes.fetch_add(stored.len(), Ordering::Relaxed) > max_total_bytes
-            {
+            let earlier_bytes = total_bytes.fetch_add(stored.len(), Ordering::Relaxed);
+            if stored.len() > max_value_bytes || earlier_bytes > max_total_bytes {
                 return Entry::Dropped;
             }
             let key = &tree_key[encoding::RECORDS.len()..];
             encoding::decode(key, &stored).map_or(Entry::Dropped, |record| Entry::Kept(Some(record)))
+        };
+
+        let max_read_bytes = (self.cache_bytes / 2).max(max_total_bytes as u64);
+        let read = move |number: usize| {
+            let fits = total_bytes.load(Ordering::Relaxed) as u64 <= max_read_bytes;
+            fits.then(|| read_one(&tree_keys[number], &total_bytes))
         };
 
         let max_readers = || {
@@ -120,7 +125,10 @@ impl Prefetcher {
             max_readers(self.cache_bytes, tables.scan_bytes(), max_files)
         };
         let entries = self.readers.read_all(keys.len(), max_readers, read);
-        Prefetched(keys.into_iter().map(<[u8]>::to_vec).zip(entries).collect())
+        // A key that wasn't read gets no entry, so that a later prefetch reads it.
+        Prefetched(
+            keys.into_iter().zip(entries).filter_map(|(key, entry)| Some((key.to_vec(), entry?))).collect(),
+        )
     }
 }
 

@@ -204,13 +204,18 @@ impl Scheduler {
         }
     }
 
+    /// Whether a new job of this client would be served in this step.
+    pub(super) fn has_credit(&self, client: ClientId) -> bool {
+        self.queue.credit(self.flow_of(client)) > 0 && self.step_bytes <= MAX_STEP_BYTES
+    }
+
     /// Whether a job of this client may be served in this round. If so, charges `bytes` for the
     /// job.
     pub(super) fn take_turn(&mut self, client: ClientId, bytes: u64) -> bool {
         let flow = self.flow_of(client);
         let has_turn = match self.is_serving_backlog {
             true => !self.queue.is_exhausted(flow),
-            false => self.queue.credit(flow) > 0 && self.step_bytes <= MAX_STEP_BYTES,
+            false => self.has_credit(client),
         };
         if has_turn {
             self.queue.charge(flow, bytes);

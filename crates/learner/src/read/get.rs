@@ -5,6 +5,8 @@
 //! If they are all linearizable, they are queued as a whole. While fair scheduling is inactive,
 //! their keys are looked up in one call.
 
+use std::collections::BTreeMap;
+
 use synod_protocol::ClientId;
 use synod_protocol::fair_scheduling::CALL_BYTES;
 use synod_protocol::message::{Consistency, Read, Reads, ReadsBuilder};
@@ -20,6 +22,8 @@ use crate::state::State;
 /// The number of gets that are looked up together under fair scheduling, as long as their values
 /// are small.
 const METERED_GROUP: Cap<usize> = Cap::size(32, 1..=3);
+/// Under fair scheduling, at most this many keys of one tenant are read ahead in a step.
+const MAX_READ_AHEAD_KEYS: usize = 128;
 /// The cost that fair scheduling charges for a get, not counting its reply. Costs are measured in
 /// bytes. A get costs less than other requests, because many gets share one message.
 const GET_BYTES: u64 = CALL_BYTES / 4;
@@ -87,18 +91,32 @@ impl<'a, S: Storage> GetHandler<'a, S> {
     }
 
     /// Lets a storage on disk read the keys of several messages in parallel, before they are
-    /// answered one by one. Under fair scheduling, a tenant's reads must wait for its turn instead.
+    /// answered one by one. Under fair scheduling, it reads a limited number for each tenant, and
+    /// none for a tenant that must wait for its turn.
     #[inline]
     pub(crate) fn read_ahead(&self, ready: &[PendingRead]) {
-        if !S::IS_SLOW || ready.len() < 2 || self.admission.is_scheduling() {
+        if !S::IS_SLOW || ready.len() < 2 {
             return;
         }
 
+        let admission = &*self.admission;
+        let mut quotas = BTreeMap::new();
+        let mut take_quota = |client, wanted: usize| {
+            if !admission.is_scheduling() {
+                return wanted;
+            }
+            let quota = if admission.has_credit(client) { MAX_READ_AHEAD_KEYS } else { 0 };
+            let left = quotas.entry(admission.flow_of(client)).or_insert(quota);
+            let taken = wanted.min(*left);
+            *left -= taken;
+            taken
+        };
+
         let messages = ready.iter().filter_map(|read| match &read.kind {
-            ReadKind::Gets(gets) => Some(gets),
+            ReadKind::Gets(gets) => Some(gets.iter().take(take_quota(read.client, gets.len()))),
             ReadKind::Query(_) | ReadKind::CatchUp => None,
         });
-        self.state.machine.storage().read_ahead(messages.flat_map(|gets| gets.iter()).map(|get| get.key));
+        self.state.machine.storage().read_ahead(messages.flatten().map(|get| get.key));
     }
 
     /// Answers gets from the applied state.

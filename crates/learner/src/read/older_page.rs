@@ -31,12 +31,16 @@ pub(super) struct OlderPage {
 }
 
 /// The first page of a range at an older revision. Returns `None` if this request has used up its
-/// budget on building the history's index. The client must then repeat the request.
+/// budget on building or searching the history's index. The client must then repeat the request.
+///
+/// The history is searched for changes after the revision `after`, which begins as `revision`. This
+/// function advances it past revisions without such changes, so that a repeated request continues.
 ///
 /// `previous_changed_keys` comes from the list's previous page, if there is one.
 pub(super) fn read_older_page<S: Storage>(
     query: &RangeQuery,
     revision: Revision,
+    after: &mut Revision,
     previous_changed_keys: Option<u16>,
     history: &History,
     state: &State<S>,
@@ -46,15 +50,17 @@ pub(super) fn read_older_page<S: Storage>(
     // of a whole list is then proportional to its changed keys, however many pages it has.
     let max_keys = previous_changed_keys.map_or(usize::MAX, |keys| 2 * usize::from(keys) + MIN_CHANGED_KEYS);
     let chunk_bytes = state.config.tuning.chunk_bytes;
-    let request = UndoRequest {
+    let mut request = UndoRequest {
         keys: &query.keys,
-        revision: unchanged_until(history, &query.keys, revision, state),
+        revision: unchanged_until(history, &query.keys, *after, state),
         want: query.want,
         limit: query.limit,
         max_keys,
         max_bytes: UNDO_CHUNKS.get() * chunk_bytes,
     };
-    let Some(ChangedKeys { records, next }) = history.index().undo(request)? else { return Ok(None) };
+    let changed = history.index().undo_resumable(&mut request);
+    *after = request.revision;
+    let Some(ChangedKeys { records, next }) = changed? else { return Ok(None) };
 
     let mut covered = query.clone();
     covered.keys.end = next.clone().or(covered.keys.end);

@@ -229,7 +229,15 @@ impl<S: Storage> RangeQueries<S> {
             }
             page
         } else {
-            match read_older_page(query, revision, self.cursors.changed_keys(query), history, state) {
+            let mut after = self.cursors.take_retry(query, revision);
+            let previous_changed_keys = self.cursors.changed_keys(query);
+            let read = read_older_page(query, revision, &mut after, previous_changed_keys, history, state);
+            if matches!(read, Ok(None) | Err(HistoryReadError::Failed)) {
+                self.cursors.add_retry(query, revision, after);
+                self.ensure_timer(tuning.snapshot_keep_ms, effects);
+            }
+
+            match read {
                 Ok(Some(older)) => {
                     changed_keys = Some(older.changed_keys);
                     older.page
@@ -292,6 +300,7 @@ impl<S: Storage> RangeQueries<S> {
     /// state has just replaced.
     pub(crate) fn on_installed(&mut self) {
         self.snapshots.clear();
+        self.cursors.clear_retries();
     }
 
     pub(crate) fn on_disconnect(&mut self, client: ClientId) {

@@ -166,3 +166,15 @@ fn the_pages_of_an_old_list_do_not_look_up_all_later_changes_again() {
     assert_eq!(keys, 2_000);
     assert!(total_bytes < 5_000 * 2_000, "{total_bytes} bytes of work for 2,000 changes");
 }
+
+#[test]
+fn the_history_is_kept_for_a_query_while_its_client_repeats_it() {
+    let mut driver = restarted_after_heartbeats();
+    let list = ToLearner::Look(list_at(1, KeyRange::all(), Revision(1)));
+    assert_eq!(step(&mut driver, vec![list]).0, [(1, QueryResult::RETRY_AT_ONCE)]);
+
+    for expected in [Some(Revision(1)), None] {
+        driver.fire(Timer::Look);
+        assert_eq!(driver.learner.range_queries.oldest_listed(), expected);
+    }
+}

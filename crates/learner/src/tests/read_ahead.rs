@@ -1,8 +1,11 @@
-//! A storage on disk is offered the keys of all waiting slots and gets at once.
+//! A storage on disk is offered the keys of all waiting slots, gets and watches at once.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
+use synod_protocol::Revision;
 use synod_protocol::command::{KeyMetadata, Record};
+use synod_protocol::fair_scheduling::CallerId;
+use synod_protocol::message::{KeyRange, QueryReply, QueryResult, WatchCursor, WatchRequest};
 use synod_store::{MemorySnapshot, RecordRef};
 
 use super::*;
@@ -10,6 +13,10 @@ use super::*;
 thread_local! {
     /// The keys that each call of `read_ahead` has taken, joined into one string.
     static TAKEN: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+    /// The number of keys that `read_ahead` was offered.
+    static OFFERED: Cell<usize> = const { Cell::new(0) };
+    /// The number of calls of `get`.
+    static LOOKUPS: Cell<usize> = const { Cell::new(0) };
 }
 
 /// A storage that reads up to three keys ahead.
@@ -22,11 +29,14 @@ impl Storage for ColdStorage {
     const IS_SLOW: bool = true;
 
     fn read_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        let keys = keys.take(3).map(String::from_utf8_lossy).collect();
+        let keys = Vec::from_iter(keys);
+        OFFERED.set(OFFERED.get() + keys.len());
+        let keys = keys.into_iter().take(3).map(String::from_utf8_lossy).collect();
         TAKEN.with_borrow_mut(|taken| taken.push(keys));
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
+        LOOKUPS.set(LOOKUPS.get() + 1);
         self.0.get(key)
     }
 
@@ -104,14 +114,13 @@ fn slots_that_wait_for_the_end_of_a_batch_do_not_overflow_the_buffer() {
     assert!(!learner.replication.log().is_far_behind());
 }
 
-#[test]
-fn the_gets_of_several_clients_are_read_ahead_together() {
-    let mut learner = cold_learner(1 << 20);
-    let get = |client: ClientId, key| {
-        let gets = [Read { id: 1, key, consistency: Consistency::Linearizable }];
-        (client.into(), ToLearner::Read(gets.into_iter().collect()))
+/// Sends each client's linearizable gets, one for each letter. Returns the acceptors' replies.
+fn begin_gets(learner: &mut Learner<ColdStorage>, gets: &[(ClientId, &str)]) -> Vec<(NodeId, ToLearner)> {
+    let message = |&(client, keys): &(ClientId, &str)| {
+        let get = |(id, key)| Read { id, key, consistency: Consistency::Linearizable };
+        (client.into(), ToLearner::Read((1..).zip(keys.as_bytes().chunks(1)).map(get).collect()))
     };
-    let sent = step(&mut learner, vec![get(C7, b"x"), get(C8, b"y")]);
+    let sent = step(learner, gets.iter().map(message).collect());
 
     let replies = sent.into_iter().filter_map(|(to, message)| {
         let (NodeId::Acceptor(id), Message::Acceptor(ToAcceptor::QuorumRead { round, .. })) = (to, message)
@@ -120,8 +129,67 @@ fn the_gets_of_several_clients_are_read_ahead_together() {
         };
         Some((to, quorum_reads::reply(id.0, round, 0)))
     });
-    let sent = step(&mut learner, replies.collect());
+    replies.collect()
+}
+
+#[test]
+fn the_gets_of_several_clients_are_read_ahead_together() {
+    let mut learner = cold_learner(1 << 20);
+    let replies = begin_gets(&mut learner, &[(C7, "x"), (C8, "y")]);
+    let sent = step(&mut learner, replies);
 
     assert_eq!(TAKEN.take(), ["xy"]);
     assert_eq!([C7, C8].map(|client| to_client(&sent, client).len()), [1, 1]);
+}
+
+#[test]
+fn a8_gets_are_read_ahead_for_each_tenant_that_has_its_turn_up_to_a_limit() {
+    for (used_bytes, expected) in [(0, 128 + 1), (1 << 30, 1)] {
+        let mut learner = cold_learner(1 << 20);
+        learner.on_caller(C7, CallerId::Address(7));
+        learner.on_caller(C8, CallerId::Address(8));
+        let many = "x".repeat(100);
+        let replies = begin_gets(&mut learner, &[(C7, &many), (C7, &many), (C8, "y")]);
+
+        assert!(learner.admission.take_turn(C7, used_bytes));
+        step(&mut learner, replies);
+        assert_eq!(OFFERED.take(), expected);
+    }
+}
+
+#[test]
+fn a8_many_resumed_watches_of_single_keys_read_the_disk_in_short_steps() {
+    let mut learner = cold_learner(1 << 20);
+    let session = SessionId { slot: Slot(1), position: 0 };
+    let keys = Vec::from_iter((0..1_000).map(|key| format!("{key:03}")));
+    let quiet =
+        Vec::from_iter((1..).zip(&keys).map(|(sequence, key)| put(session, sequence, key.as_bytes(), b"")));
+    let busy = (1_001..1_100).map(|sequence| batch(&[put(session, sequence, b"busy", &[0; 30_000])]));
+    for (slot, value) in
+        (1..).zip([batch(&[Command::Open { nonce: 1 }]), batch(&quiet)].into_iter().chain(busy))
+    {
+        step(&mut learner, vec![(ProposerId(2).into(), chosen(5, 2, slot, slot, &[value]))]);
+    }
+    let after = WatchCursor { revision: Revision(1_000), more: 0 };
+    assert!(!learner.history.index().is_recent(after.revision));
+
+    let watch = |id: u64| {
+        let keys = KeyRange::one(keys[id as usize].clone());
+        (C7.into(), ToLearner::Watch(WatchRequest { id, keys, after, at_once: true }))
+    };
+    let mut waiting = Vec::from_iter(0..1_000);
+    let mut served = 0;
+    for _ in 0..20 {
+        LOOKUPS.set(0);
+        let sent = step(&mut learner, waiting.drain(..).map(watch).collect());
+        assert!(LOOKUPS.get() <= 256, "A8: one step has looked up {} keys", LOOKUPS.get());
+        for message in to_client(&sent, C7) {
+            match message {
+                ToClient::Seen(QueryReply { id, sight: QueryResult::Busy { .. }, .. }) => waiting.push(id),
+                ToClient::Seen(QueryReply { sight: QueryResult::Changes { .. }, .. }) => served += 1,
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+    assert_eq!(served, 1_000);
 }

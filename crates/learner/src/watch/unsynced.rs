@@ -29,12 +29,13 @@ use crate::state::State;
 /// scans are faster.
 pub(super) const MIN_BATCHED_WATCHES: Cap<usize> = Cap::size(16, 1..=2);
 
-/// Whether the watched keys may have changed after the cursor.
+/// Whether the watched keys may have changed after the cursor. This never reads the disk, because
+/// it is asked of every watch, before any can be postponed.
 pub(super) fn needs_scan<S: Storage>(
     WatchRequest { keys, after, .. }: &WatchRequest,
     state: &State<S>,
 ) -> bool {
-    let record = || keys.single().and_then(|key| state.machine.get(key));
+    let record = || keys.single().filter(|_| !S::IS_SLOW).and_then(|key| state.machine.get(key));
     after.revision < state.machine.revision()
         && record().is_none_or(|record| record.stamp.modified > after.revision)
 }

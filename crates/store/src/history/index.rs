@@ -18,6 +18,7 @@ mod cursor;
 mod entry;
 mod filter;
 mod run;
+mod seek_cache;
 mod values;
 
 use std::collections::VecDeque;

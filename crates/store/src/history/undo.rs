@@ -71,8 +71,28 @@ impl IndexReader<'_> {
     /// Finds the keys in a range that have changed since a revision. Returns the lowest of those
     /// keys, up to the request's limits, with their old records. Returns `None` if this call has
     /// spent its budget on building missing parts of the index. The caller should then call again.
-    pub fn undo(self, request: UndoRequest<'_>) -> Result<Option<ChangedKeys>, HistoryReadError> {
-        let UndoRequest { keys, revision, max_bytes, .. } = request;
+    pub fn undo(self, mut request: UndoRequest<'_>) -> Result<Option<ChangedKeys>, HistoryReadError> {
+        self.undo_within(&mut request, u64::MAX)
+    }
+
+    /// Like [`IndexReader::undo`], but also returns `None` if the search for a single key has used
+    /// up the budget. Advances `request.revision` past the part of the history that doesn't affect
+    /// the result. The next call must continue from there.
+    #[doc(hidden)]
+    pub fn undo_resumable(
+        self,
+        request: &mut UndoRequest<'_>,
+    ) -> Result<Option<ChangedKeys>, HistoryReadError> {
+        let max_search_bytes = request.max_bytes;
+        self.undo_within(request, max_search_bytes)
+    }
+
+    fn undo_within(
+        self,
+        remaining: &mut UndoRequest<'_>,
+        max_search_bytes: u64,
+    ) -> Result<Option<ChangedKeys>, HistoryReadError> {
+        let request @ UndoRequest { keys, revision, max_bytes, .. } = *remaining;
         let history = self.history;
         if revision < history.retained_after() {
             return Err(HistoryReadError::Forgotten);
@@ -95,11 +115,20 @@ impl IndexReader<'_> {
         // For a single key, only its first change matters. So search the runs oldest first, and
         // return at the first hit, even if later parts of the index are missing.
         if keys.single().is_some() {
+            let work_before = history.work.total_bytes();
             for run in std::mem::take(&mut runs) {
+                if remaining.revision > revision
+                    && history.work.total_bytes() - work_before > max_search_bytes
+                {
+                    return Ok(None);
+                }
+
+                let last_complete = run.last_complete_revision();
                 let changed = self.undo_indexed(request, &[run])?;
                 if !changed.records.is_empty() {
                     return Ok(Some(changed));
                 }
+                remaining.revision = revision.max(last_complete);
             }
         }
         if gap_after.is_some() {

@@ -344,3 +344,18 @@ fn the_index_counts_towards_the_budget_and_the_share_of_the_disk() {
         assert!(fixture.has(390));
     }
 }
+
+#[test]
+fn an_index_of_old_pages_shortens_the_history_only_as_new_pages_arrive() {
+    let mut fixture = Fixture::new("late-index", LARGE_DISK);
+    (0..100).for_each(|round| fixture.update(2, round * 3_600));
+    let oldest = fixture.history.oldest_readable().0;
+
+    fixture.files.put_index(vec![0; BUDGET as usize / 2].into(), fixture.history.end_position().spot);
+    fixture.files.write(100 * 3_600).unwrap();
+    assert!(fixture.has(oldest), "a read has cost the history its oldest revisions");
+
+    (100..108).for_each(|round| fixture.update(2, round * 3_600));
+    let bytes = fixture.disk_bytes();
+    assert!(bytes <= BUDGET * 5 / 4, "{bytes} bytes in a limit of {BUDGET}");
+}

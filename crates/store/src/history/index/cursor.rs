@@ -29,6 +29,8 @@ pub(crate) struct Cursor<'a> {
     block: BlockReader,
     next_block: usize,
     is_at_end: bool,
+    /// Set while the first item hasn't been read yet. That item's key is no less than this.
+    lower_bound: Option<Bytes>,
     /// The cost of the blocks that this cursor has read, expressed as bytes.
     pub(crate) cost_bytes: u64,
 }
@@ -40,19 +42,44 @@ impl<'a> Cursor<'a> {
         run: &'a Run,
         keys: &'a KeyRange,
     ) -> Result<Cursor<'a>, HistoryReadError> {
-        let block = BlockReader::default();
-        let mut cursor = Cursor { reader, run, keys, block, next_block: 0, is_at_end: false, cost_bytes: 0 };
-        cursor.seek(&keys.first)?;
+        let mut cursor = Cursor::lazy(reader, run, keys)?;
+        if !cursor.is_at_end {
+            cursor.open()?;
+        }
         Ok(cursor)
+    }
+
+    /// Like [`Cursor::new`], but reads nothing if an earlier lookup gives a lower bound on the
+    /// first key. The cursor must then be [opened](Cursor::open) before its item is used.
+    fn lazy(
+        reader: Option<IndexReader<'a>>,
+        run: &'a Run,
+        keys: &'a KeyRange,
+    ) -> Result<Cursor<'a>, HistoryReadError> {
+        let lower_bound = run.seeks.lower_bound(&keys.first);
+        let is_at_end = lower_bound.as_ref().is_some_and(|bound| !keys.contains(bound));
+        let block = BlockReader::default();
+        let mut cursor =
+            Cursor { reader, run, keys, block, next_block: 0, is_at_end, lower_bound, cost_bytes: 0 };
+        if cursor.lower_bound.is_none() {
+            cursor.seek(&keys.first)?;
+            run.seeks.insert(&keys.first, cursor.block.key());
+        }
+        Ok(cursor)
+    }
+
+    /// Reads the first item, unless that has been done.
+    fn open(&mut self) -> Result<(), HistoryReadError> {
+        self.lower_bound.take().map_or(Ok(()), |bound| self.seek(&bound))
     }
 
     pub(crate) fn is_at_end(&self) -> bool {
         self.is_at_end
     }
 
-    /// The key of the current item.
+    /// The key of the current item, or a lower bound on it until the cursor is opened.
     pub(crate) fn key(&self) -> &[u8] {
-        self.block.key()
+        self.lower_bound.as_deref().unwrap_or_else(|| self.block.key())
     }
 
     /// The changes of the current item, oldest first.
@@ -123,7 +150,7 @@ impl<'a> Cursor<'a> {
 
 /// Reads the items of several runs by key. Among equal keys, the oldest run comes first.
 pub(crate) struct MergingCursor<'a> {
-    /// The cursors that aren't at their end.
+    /// The cursors that aren't at their end. The first of them is always open.
     heap: BinaryHeap<Box<Head<'a>>>,
 }
 
@@ -158,12 +185,15 @@ impl<'a> MergingCursor<'a> {
     ) -> Result<MergingCursor<'a>, HistoryReadError> {
         let mut heap = BinaryHeap::new();
         for run in runs {
-            let cursor = Cursor::new(reader, run, keys)?;
+            let cursor = Cursor::lazy(reader, run, keys)?;
             if !cursor.is_at_end() {
                 heap.push(Box::new(Head(cursor)));
             }
         }
-        Ok(MergingCursor { heap })
+
+        let mut merging = MergingCursor { heap };
+        merging.open_current()?;
+        Ok(merging)
     }
 
     /// The cursor that is at the next item, or `None` if all runs have been read.
@@ -173,6 +203,22 @@ impl<'a> MergingCursor<'a> {
 
     /// Moves the current cursor with `step`. Returns the cost of that in bytes.
     pub(crate) fn step(
+        &mut self,
+        step: impl FnOnce(&mut Cursor<'a>) -> Result<(), HistoryReadError>,
+    ) -> Result<u64, HistoryReadError> {
+        Ok(self.move_current(step)? + self.open_current()?)
+    }
+
+    /// Opens cursors until the current one is open. Returns the cost of that in bytes.
+    fn open_current(&mut self) -> Result<u64, HistoryReadError> {
+        let mut cost_bytes = 0;
+        while self.current().is_some_and(|cursor| cursor.lower_bound.is_some()) {
+            cost_bytes += self.move_current(Cursor::open)?;
+        }
+        Ok(cost_bytes)
+    }
+
+    fn move_current(
         &mut self,
         step: impl FnOnce(&mut Cursor<'a>) -> Result<(), HistoryReadError>,
     ) -> Result<u64, HistoryReadError> {

@@ -8,12 +8,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use synod_protocol::Revision;
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 
 use super::block::{BlockWriter, HEADER_BYTES, block_bytes, common_prefix, is_intact};
 use super::entry::{IndexedChange, put_number};
 use super::filter::RangeFilter;
+use super::seek_cache::SeekCache;
 use crate::history::holes::overlaps;
 use crate::history::{HistoryEntry, HistoryPosition, HistoryStore, Page};
 
@@ -33,6 +35,7 @@ pub(crate) struct Run {
     /// The smallest range that contains all keys of the run.
     keys: KeyRange,
     filter: RangeFilter,
+    pub(super) seeks: Arc<SeekCache>,
     pub(super) bytes: u64,
     /// The offset of the directory.
     pub(super) directory: usize,
@@ -62,6 +65,11 @@ impl Run {
         let mut builder = RunBuilder::new(from, to, 0);
         keys.into_iter().for_each(|(key, place)| builder.extend(key, [changes[place]]));
         builder.finish()
+    }
+
+    /// The last revision that can't have changes in a later run.
+    pub(crate) fn last_complete_revision(&self) -> Revision {
+        Revision(self.to.revision.0.saturating_sub(1))
     }
 
     pub(super) fn is_resident(&self) -> bool {
@@ -145,6 +153,7 @@ impl RunBuilder {
                 has_only_updates: true,
                 keys: KeyRange::none(),
                 filter: RangeFilter::default(),
+                seeks: Arc::default(),
                 bytes: 0,
                 directory: 0,
                 contents: Contents::Resident(Bytes::new()),

@@ -260,3 +260,47 @@ fn a_read_of_quiet_keys_between_busy_ones_reads_no_run() {
     assert_eq!(runs("/m/"), 0);
     assert!(runs("/a/") > 1 && runs("/z/") == runs("/a/"), "D14: a run with changes is skipped");
 }
+
+/// An indexed history with several runs, each of which has the keys `/0/status` to `/199/status`.
+fn history_of_busy_neighbours() -> History {
+    let key = |number| format!("/{number}/status").into_bytes();
+    let history = history_of_updates(&Vec::from_iter((0..200).map(key)), 20_000);
+    index_all(&history);
+    history
+}
+
+fn request_at_start(keys: &KeyRange, max_bytes: u64) -> UndoRequest<'_> {
+    let want = QueryKind::Records;
+    UndoRequest { keys, revision: Revision::ZERO, want, limit: u64::MAX, max_keys: usize::MAX, max_bytes }
+}
+
+#[test]
+fn only_the_first_page_of_a_quiet_range_among_busy_keys_reads_the_runs() {
+    let history = history_of_busy_neighbours();
+    let work_bytes = ["/150/a", "/150/b", "/150/c"].map(|first| {
+        let before = history.work_bytes();
+        let keys = KeyRange::range(first, "/150/d");
+        let changed = history.index().undo(request_at_start(&keys, u64::MAX)).unwrap().unwrap();
+        assert!(changed.records.is_empty());
+        history.work_bytes() - before
+    });
+    assert!(work_bytes[0] > 0 && work_bytes[1..] == [0, 0], "{work_bytes:?}");
+}
+
+#[test]
+fn d14_the_search_for_a_single_key_pauses_and_continues() {
+    let mut history = history_of_busy_neighbours();
+    let key = b"/150/config";
+    let late = Change { revision: Revision(201), key, before: None, after: None, leases: [None; 2] };
+    history.append(HistoryEntry::Change(late));
+    history.close_page(0);
+    index_all(&history);
+
+    let keys = KeyRange::one(key.to_vec());
+    let mut request = request_at_start(&keys, 1);
+    assert!(history.index().undo_resumable(&mut request).unwrap().is_none(), "A8: the search has no limit");
+    assert!(request.revision > Revision::ZERO);
+
+    let changed = (0..100).find_map(|_| history.index().undo_resumable(&mut request).unwrap()).unwrap();
+    assert!(changed.records.contains_key(late.key), "D14: a change was skipped");
+}
