@@ -13,13 +13,13 @@ use super::*;
 thread_local! {
     /// The keys that each call of `read_ahead` has taken, joined into one string.
     static TAKEN: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-    /// The number of keys that `read_ahead` was offered.
-    static OFFERED: Cell<usize> = const { Cell::new(0) };
+    /// The number of keys that one call of `read_ahead` takes at most.
+    static MAX_KEYS: Cell<usize> = const { Cell::new(3) };
     /// The number of calls of `get`.
     static LOOKUPS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// A storage that reads up to three keys ahead.
+/// A storage that reads up to `MAX_KEYS` keys ahead.
 #[derive(Default)]
 struct ColdStorage(MemoryStorage);
 
@@ -29,9 +29,7 @@ impl Storage for ColdStorage {
     const IS_SLOW: bool = true;
 
     fn read_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        let keys = Vec::from_iter(keys);
-        OFFERED.set(OFFERED.get() + keys.len());
-        let keys = keys.into_iter().take(3).map(String::from_utf8_lossy).collect();
+        let keys = keys.take(MAX_KEYS.get()).map(String::from_utf8_lossy).collect();
         TAKEN.with_borrow_mut(|taken| taken.push(keys));
     }
 
@@ -144,6 +142,7 @@ fn the_gets_of_several_clients_are_read_ahead_together() {
 
 #[test]
 fn a8_gets_are_read_ahead_for_each_tenant_that_has_its_turn_up_to_a_limit() {
+    MAX_KEYS.set(512);
     for (used_bytes, expected) in [(0, 128 + 1), (1 << 30, 1)] {
         let mut learner = cold_learner(1 << 20);
         learner.on_caller(C7, CallerId::Address(7));
@@ -153,7 +152,7 @@ fn a8_gets_are_read_ahead_for_each_tenant_that_has_its_turn_up_to_a_limit() {
 
         assert!(learner.admission.take_turn(C7, used_bytes));
         step(&mut learner, replies);
-        assert_eq!(OFFERED.take(), expected);
+        assert_eq!(TAKEN.take().concat().len(), expected);
     }
 }
 

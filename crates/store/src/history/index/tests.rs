@@ -261,9 +261,9 @@ fn a_read_of_quiet_keys_between_busy_ones_reads_no_run() {
     assert!(runs("/a/") > 1 && runs("/z/") == runs("/a/"), "D14: a run with changes is skipped");
 }
 
-/// An indexed history with several runs, each of which has the keys `/0/status` to `/199/status`.
+/// An indexed history with several runs, each of which has one key in each of 200 directories.
 fn history_of_busy_neighbours() -> History {
-    let key = |number| format!("/{number}/status").into_bytes();
+    let key = |number| format!("/{number}/status/{:0100}", 0).into_bytes();
     let history = history_of_updates(&Vec::from_iter((0..200).map(key)), 20_000);
     index_all(&history);
     history
