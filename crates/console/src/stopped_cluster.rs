@@ -1,6 +1,6 @@
 //! Detects that a local cluster is stopped, before a command connects to its addresses.
 //!
-//! Local clusters, demos included, are made from one template, so they often have the same name and
+//! Local clusters are made from one template, so several of them can have the same name and
 //! ports. Whatever answers at the addresses in a cluster file may therefore be another cluster. A
 //! local cluster's identity is its data directory, and the cluster is running only while a process
 //! holds a lock there.
@@ -33,6 +33,10 @@ impl Stopped {
     /// command `may_wait` for it to start. Such a command gets `Some`, to print as a warning,
     /// provided that its requests can't reach another program.
     pub fn check(file: &Path, cluster: &Cluster, may_wait: bool) -> Result<Option<Stopped>, Stopped> {
+        // Locks on this host say nothing about members on other hosts.
+        if !cluster.nodes().all(|(_, address)| is_loopback(address)) {
+            return Ok(None);
+        }
         let Some(directory) = stopped_directory_of(file) else { return Ok(None) };
 
         // Proposers have no data, so one that was started by hand holds no lock.
@@ -56,7 +60,7 @@ fn advice(start: &str, taken: Option<&str>) -> String {
     match taken {
         None => format!("\nhint: start it with `{start}`"),
         Some(address) => format!(
-            ", and another program, such as a demo, is listening at its address {address}; nothing was done\n\
+            ", and another program is listening at its address {address}; nothing was done\n\
              hint: stop that program and run `{start}`, or use the other cluster with `--endpoints {address}`"
         ),
     }
@@ -73,16 +77,23 @@ pub fn data_directory_of(file: &Path) -> Option<PathBuf> {
     (is_default || parent.join("timeline.jsonl").exists()).then(|| parent.into())
 }
 
-/// Like [`data_directory_of`], but only if that cluster is stopped.
+/// Like [`data_directory_of`], but only if that cluster is stopped. A directory without any
+/// member's data proves nothing, because the cluster may be running with its data elsewhere.
 pub fn stopped_directory_of(file: &Path) -> Option<PathBuf> {
-    data_directory_of(file).filter(|directory| !is_in_use(directory))
+    data_directory_of(file)
+        .filter(|directory| member_locks(directory).next().is_some() && !is_in_use(directory))
 }
 
 /// Whether a supervisor or server has claimed the directory, or a daemon has locked its own data in
 /// it. The second case covers demos, and daemons that were started by hand.
 fn is_in_use(directory: &Path) -> bool {
-    let mut entries = directory.read_dir().into_iter().flatten().flatten();
-    is_running(directory) || entries.any(|entry| is_running(&entry.path().join("LOCK")))
+    is_running(directory) || member_locks(directory).any(|lock| is_running(&lock))
+}
+
+/// The lock files of the members that have their data in `directory`.
+fn member_locks(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = directory.read_dir().into_iter().flatten().flatten();
+    entries.map(|entry| entry.path().join("LOCK")).filter(|lock| lock.exists())
 }
 
 fn is_same(default: Option<PathBuf>, canonical: &Path) -> bool {
@@ -91,7 +102,7 @@ fn is_same(default: Option<PathBuf>, canonical: &Path) -> bool {
 
 fn has_listener(address: &str) -> bool {
     let connects = |socket| TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT).is_ok();
-    is_loopback(address) && address.to_socket_addrs().is_ok_and(|mut sockets| sockets.any(connects))
+    address.to_socket_addrs().is_ok_and(|mut sockets| sockets.any(connects))
 }
 
 fn start_command(data: &Path) -> String {

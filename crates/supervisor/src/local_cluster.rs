@@ -25,7 +25,7 @@ mod servers;
 mod user_cluster;
 
 pub use cluster_file::EXAMPLE;
-pub(crate) use cluster_file::{copy_on_free_ports, read_for_copy, write_cluster_file};
+pub(crate) use cluster_file::{copy_on_new_ports, read_for_copy, write_cluster_file};
 pub use layout::LocalCluster;
 pub use ports::Ports;
 pub use preflight::{LayoutError, unavailable_addresses};

@@ -273,16 +273,14 @@ impl ClusterFlags {
 /// cluster file is in its data directory.
 fn default_data_dir(file: &Path, name: &str) -> Result<PathBuf> {
     let usual = scenario::default_dirs()?.1.join(name);
-    if !usual.exists()
-        && let Some(directory) = stopped_cluster::data_directory_of(file)
-    {
-        return Ok(directory);
+    if usual.exists() {
+        return Ok(usual);
     }
 
     let base = file.ancestors().nth(if file.ends_with(EXAMPLE) { 2 } else { 1 });
     Ok(match base.map(|base| base.join(&usual)) {
-        Some(earlier) if earlier.exists() && !usual.exists() => earlier,
-        Some(_) | None => usual,
+        Some(earlier) if earlier.exists() => earlier,
+        Some(_) | None => stopped_cluster::data_directory_of(file).unwrap_or(usual),
     })
 }
 

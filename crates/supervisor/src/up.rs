@@ -108,7 +108,7 @@ impl Up {
         let file = &local.cluster_file;
         let example = if file.ends_with(EXAMPLE) { file.parent().map(PathBuf::from) } else { None };
         let _lock = example
-            .or_else(|| stopped_cluster::stopped_directory_of(file))
+            .or_else(|| stopped_cluster::data_directory_of(file).filter(|it| !local_cluster::is_running(it)))
             .map(|directory| local_cluster::claim(&directory));
 
         let upkeep = Upkeep::new(local, socket.as_ref()).context("nothing was started")?;

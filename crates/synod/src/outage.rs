@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use synod_operator::ScopedCluster;
-use synod_protocol::NodeId;
+use synod_protocol::cluster::is_loopback;
+use synod_protocol::message::{PhaseName, Status};
+use synod_protocol::{Cluster, NodeId};
 
 /// How long a member may take to answer. It is short, because it delays the error message.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,8 +37,17 @@ impl Outage {
         };
         let poller = cluster.poller_of_members(POLL_TIMEOUT);
         let replies = poller.once(|mut connection| async move { connection.status().await }).await;
+
+        let answering = replies.iter().filter(|(_, reply)| reply.is_ok()).map(|(node, _)| *node);
+        let has_leader = replies.iter().any(
+            |(_, reply)| matches!(reply, Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading),
+        );
+        Outage::explain(&cluster, &Vec::from_iter(answering), has_leader)
+    }
+
+    fn explain(cluster: &Cluster, answering: &[NodeId], has_leader: bool) -> Option<Outage> {
         let silent = |has_role: fn(&NodeId) -> bool| {
-            let found = replies.iter().filter(|(node, reply)| has_role(node) && reply.is_err());
+            let found = cluster.nodes().filter(|(node, _)| has_role(node) && !answering.contains(node));
             Vec::from_iter(found.map(|(node, _)| node.to_string()))
         };
 
@@ -45,24 +56,64 @@ impl Outage {
             return None;
         }
 
-        let acceptors = silent(|node| matches!(node, NodeId::Acceptor(_)));
-        let count = cluster.acceptors.len();
-        let up = count - acceptors.len();
-        let needed = cluster.quorums.phase1().max(cluster.quorums.phase2());
-        if up < needed {
-            let names = acceptors.join(", ");
+        let proposers = silent(|node| matches!(node, NodeId::Proposer(_)));
+        if proposers.len() == cluster.proposers.len() {
             return Some(Outage {
-                cause: format!(
-                    "the cluster has no quorum ({up} of {count} acceptors answer, {needed} needed; no answer from {names})"
-                ),
-                remedy: "start or reconnect the missing acceptors",
+                cause: format!("no proposer can be reached (no answer from {})", proposers.join(", ")),
+                remedy: "start or reconnect a proposer",
             });
         }
 
-        let proposers = silent(|node| matches!(node, NodeId::Proposer(_)));
-        (proposers.len() == cluster.proposers.len()).then(|| Outage {
-            cause: format!("no proposer can be reached (no answer from {})", proposers.join(", ")),
-            remedy: "start or reconnect a proposer",
+        // A firewall may keep clients from the acceptors. Their silence therefore proves nothing
+        // if a proposer leads, or if this host reaches no remote acceptor at all.
+        let acceptors = silent(|node| matches!(node, NodeId::Acceptor(_)));
+        let count = cluster.acceptors.len();
+        let up = count - acceptors.len();
+        let is_local = cluster.nodes().all(|(_, address)| is_loopback(address));
+        if has_leader || (up == 0 && !is_local) {
+            return None;
+        }
+
+        let needed = cluster.quorums.phase1().max(cluster.quorums.phase2());
+        let names = acceptors.join(", ");
+        (up < needed).then(|| Outage {
+            cause: format!(
+                "the cluster has no quorum ({up} of {count} acceptors answer, {needed} needed; no answer from {names})"
+            ),
+            remedy: "start or reconnect the missing acceptors",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_protocol::cluster::tables;
+
+    use super::*;
+
+    /// The cause that is reported if only the named members of a cluster on `host` answer.
+    fn cause(host: &str, answering: &str, has_leader: bool) -> Option<String> {
+        let mut ports = 7001..;
+        let tables = tables((3, 1, 1), |_| format!("{host}:{}", ports.next().unwrap()));
+        let cluster = Cluster::parse(&format!("name = \"t\"\ntls = \"keys\"\n{tables}"), &[]).unwrap();
+
+        let nodes = cluster.nodes().map(|(node, _)| node);
+        let answering = Vec::from_iter(nodes.filter(|node| answering.contains(&node.to_string())));
+        Outage::explain(&cluster, &answering, has_leader).map(|outage| outage.cause)
+    }
+
+    #[test]
+    fn acceptors_behind_a_firewall_are_not_an_outage() {
+        for (answering, has_leader) in [("p1 l1", true), ("p1 l1", false), ("a1 p1 l1", true)] {
+            assert_eq!(cause("db.test", answering, has_leader), None, "a firewall is taken for an outage");
+        }
+        assert!(cause("db.test", "l1", false).unwrap().starts_with("no proposer"));
+    }
+
+    #[test]
+    fn a_lost_quorum_is_an_outage() {
+        assert!(cause("db.test", "a1 p1 l1", false).unwrap().contains("no quorum (1 of 3"));
+        assert!(cause("127.0.0.1", "p1 l1", false).unwrap().contains("no quorum (0 of 3"));
+        assert_eq!(cause("db.test", "a1 a2 p1 l1", false), None);
     }
 }

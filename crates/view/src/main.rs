@@ -45,7 +45,7 @@ enum Command {
     /// Start a temporary cluster on this host, and watch and kill its processes in the browser
     #[cfg(all(unix, feature = "live"))]
     Demo {
-        /// The cluster file. If its ports are in use, the demo picks free ones
+        /// The cluster file. The demo runs a copy of it on other ports
         #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE", default_value = "deploy/local.toml")]
         cluster: PathBuf,
         #[command(flatten)]

@@ -13,8 +13,8 @@ use synod_journal::directory::{Readers, replace};
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 
-use super::ports::{Ports, loopback_address};
-use super::preflight::{unavailable_addresses, without_unbuilt_gateways};
+use super::ports::Ports;
+use super::preflight::unavailable_addresses;
 
 /// The path of the example cluster file in a clone of the repository. If that file is missing, a
 /// built-in copy is used.
@@ -55,35 +55,27 @@ fn replace_relative_path(text: &str, written: &Path, absolute: &Path) -> String 
 /// `ports`, which must be empty.
 ///
 /// If any of the original ports is in use, or claimed by another cluster, the copy gets new ports.
-/// If `bin_dir` is given and the gateway's executable isn't built, no gateway will run, so the
-/// gateways' ports are ignored.
-pub(crate) fn copy_on_free_ports(
-    original: &Path,
-    bin_dir: Option<&Path>,
-    ports: &mut Ports,
-) -> Result<String> {
-    let (mut cluster, mut text) = read_for_copy(original)?;
-    if let Some(bin_dir) = bin_dir {
-        cluster = without_unbuilt_gateways(&cluster, bin_dir);
+pub(super) fn copy_on_free_ports(original: &Path, ports: &mut Ports) -> Result<String> {
+    let (cluster, text) = read_for_copy(original)?;
+    if ports.try_claim_cluster(&cluster) && unavailable_addresses(&cluster, None).is_empty() {
+        return Ok(text);
     }
 
+    // The copy won't use the original ports, so release any claims on them. The cluster that does
+    // use those ports may need to claim them.
+    *ports = Ports::default();
+    println!("some addresses of {} are in use, so this cluster uses other ports", original.display());
+    copy_on_new_ports(original, ports)
+}
+
+/// Like [`copy_on_free_ports`], but the copy always gets new ports.
+pub(crate) fn copy_on_new_ports(original: &Path, ports: &mut Ports) -> Result<String> {
+    let (cluster, text) = read_for_copy(original)?;
     let addresses = cluster.nodes().map(|(_, address)| address);
     let addresses: Vec<&str> = addresses.chain(cluster.gateways.iter().map(String::as_str)).collect();
-    let is_claimed = ports.try_claim_cluster(&cluster);
-    let taken = if is_claimed { unavailable_addresses(&cluster, None).len() } else { addresses.len() };
-    if taken > 0 {
-        // The copy won't use the original ports, so release any claims on them. The cluster that
-        // does use those ports may need to claim them.
-        *ports = Ports::default();
-        let free = ports.claim(addresses.len())?;
-        println!(
-            "{taken} addresses of {} are in use, so this cluster uses ports from {} upwards instead",
-            original.display(),
-            free.start
-        );
-        text = replace_addresses(&text, addresses.into_iter().zip(free.map(loopback_address)));
-    }
-    Ok(text)
+
+    let free = ports.claim_addresses(addresses.len())?;
+    Ok(replace_addresses(&text, addresses.into_iter().zip(free)))
 }
 
 /// Replaces addresses in the text of a cluster file. `pairs` contains each old address with its

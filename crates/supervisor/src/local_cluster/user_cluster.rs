@@ -55,7 +55,7 @@ impl UserCluster {
             let text = if is_dev {
                 dev_cluster_file(&mut ports)?
             } else {
-                copy_on_free_ports(Path::new(EXAMPLE), None, &mut ports)?
+                copy_on_free_ports(Path::new(EXAMPLE), &mut ports)?
             };
             write_cluster_file(&text, &directory)?;
         }

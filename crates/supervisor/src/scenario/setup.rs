@@ -1,12 +1,13 @@
 //! The setup that the demo, the soak test and the torture test share: a new data directory, and a
-//! copy of the cluster file that uses free ports.
+//! copy of the cluster file that uses new ports.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
+use synod_console::println;
 
-use crate::local_cluster::{LocalCluster, Ports, copy_on_free_ports, write_cluster_file};
+use crate::local_cluster::{LocalCluster, Ports, copy_on_new_ports, write_cluster_file};
 
 /// How long to wait until all processes serve requests, after the cluster was formed or a fault has
 /// ended.
@@ -40,12 +41,16 @@ impl Scenario {
             );
         }
 
+        // The file's own cluster may be stopped. On its ports, this temporary cluster would receive
+        // the writes of that cluster's clients.
         let mut ports = Ports::default();
-        let text = copy_on_free_ports(&self.cluster, Some(&self.bin_dir), &mut ports)?;
+        let text = copy_on_new_ports(&self.cluster, &mut ports)?;
         let file = write_cluster_file(&text, &self.data_dir)?;
         let local = LocalCluster::check(&file, self.bin_dir.clone(), &self.data_dir, None)?;
         local.needs_formation().context("cannot mark the cluster as new")?;
         ports.keep_until_exit();
+
+        println!("this temporary cluster has its own ports; to use it, pass `--cluster {}`", file.display());
         Ok(local)
     }
 }
@@ -80,6 +85,8 @@ mod tests {
     use std::collections::BTreeSet;
     use std::fs;
 
+    use synod_protocol::cluster::tables;
+
     use super::*;
 
     #[test]
@@ -89,10 +96,12 @@ mod tests {
         for program in ["synod-acceptor", "synod-proposer", "synod-learner"] {
             fs::write(dir.join(program), "").unwrap();
         }
-        // The claims end with this statement, so the file's ports are free.
-        let text = format!("name = \"t\"\n{}", Ports::default().member_tables((3, 1, 1)).unwrap());
+        // The file's ports are outside the range from which new ones are drawn.
+        let mut ports = 11_001..;
+        let tables = tables((3, 1, 1), |_| format!("127.0.0.1:{}", ports.next().unwrap()));
+        let text = format!("name = \"t\"\n{tables}");
         let file = dir.join("shared.toml");
-        fs::write(&file, text).unwrap();
+        fs::write(&file, &text).unwrap();
         let prepare = |name: &str| {
             let scenario =
                 Scenario { cluster: file.clone(), data_dir: dir.join(name), bin_dir: dir.clone(), seed: 1 };
@@ -103,6 +112,9 @@ mod tests {
         });
         let addresses = clusters.iter().flat_map(|cluster| cluster.nodes().map(|(_, address)| address));
         assert_eq!(addresses.collect::<BTreeSet<_>>().len(), 10);
+
+        let original = synod_protocol::Cluster::parse(&text, &[]).unwrap();
+        assert!(clusters.iter().all(|it| !it.nodes().eq(original.nodes())), "a run has the file's ports");
         fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -9,6 +9,7 @@ mod words;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
+use std::task::Waker;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -96,20 +97,23 @@ pub(super) async fn run(invocation: &mut Invocation) -> anyhow::Result<Exit> {
         let Ok((command, own_deadline)) = parse(&mut commands(), line) else { continue };
         invocation.deadline = own_deadline.unwrap_or(deadline);
         let (is_write, mut interrupt) = (command.is_write(), signal(SignalKind::interrupt())?);
+        let mut any_interrupt = signal(SignalKind::interrupt())?;
         tokio::select! {
             // Signals are polled first, because a command that handles them itself stops listening
             // when it ends.
             biased;
-            () = unhandled(&mut interrupt) => {
-                report_unknown_outcome(is_write);
-                pending.clear();
-            }
+            () = unhandled(&mut interrupt) => report_unknown_outcome(is_write),
             () = unhandled(&mut terminate) => return Ok(Exit::Ok),
             ended = command.run(invocation) => {
                 if let exit @ Exit::Signal(_) = report_exit(ended) {
                     return Ok(exit);
                 }
             }
+        }
+
+        // Ctrl-C cancels the rest of a paste, even if the command has handled the signal itself.
+        if any_interrupt.poll_recv(&mut std::task::Context::from_waker(Waker::noop())).is_ready() {
+            pending.clear();
         }
     }
 }

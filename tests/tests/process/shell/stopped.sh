@@ -35,6 +35,15 @@ ends 1 synod-supervisor wipe l1 --force
 ends 1 synod get lost --cluster other/cluster.toml
 synod-supervisor down --data-dir other
 
+# A file with no data beside it isn't called stopped, because its cluster may have its data elsewhere.
+mkdir -p ~/.local/share/synod/server; elsewhere=~/.local/share/synod/server/cluster.toml
+cp "$own/cluster.toml" "$elsewhere"
+synod-supervisor up --dev --detach --data-dir other
+synod put elsewhere yes --cluster "$elsewhere"
+synod-supervisor ps --cluster "$elsewhere"
+synod-supervisor down --data-dir other
+rm "$elsewhere"
+
 # A generated cluster file leads to its own data, even after its addresses were changed.
 addresses=$(grep ^address "$own/cluster.toml")
 sed -i 's/127\.0\.0\.1:/127.0.0.2:/' "$own/cluster.toml"
