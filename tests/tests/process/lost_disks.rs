@@ -21,7 +21,7 @@ async fn may_lose(daemons: &Daemons, acceptors: usize, learners: usize, words: &
 async fn a_lone_learner_is_called_what_it_is() {
     let mut daemons = Daemons::prepare("lone-learner", (3, 1, 1), "");
     daemons.start_all();
-    let words = "1 acceptor's disk and no learner's disk: there is only one learner, so its disk holds the only full copy of the data";
+    let words = "1 acceptor's disk and no learner's disk: the only learner holds the only full copy";
     for _ in ["new", "formed"] {
         let form = command("synod").arg("--cluster").arg(&daemons.file).args(["admin", "form"]).output();
         let is_reported = String::from_utf8(form.unwrap().stderr).unwrap();

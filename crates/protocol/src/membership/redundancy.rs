@@ -39,11 +39,7 @@ impl SpareDisks {
             1 => format!("1 {kind}'s disk"),
             _ => format!("{count} {kind}s' disks"),
         };
-        let lone = if learners == 1 {
-            ": there is only one learner, so its disk holds the only full copy of the data"
-        } else {
-            ""
-        };
+        let lone = if learners == 1 { ": the only learner holds the only full copy" } else { "" };
         format!("{} and {}{lone}", disks(self.acceptors, "acceptor"), disks(self.learners, "learner"))
     }
 }
