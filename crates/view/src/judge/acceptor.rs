@@ -234,7 +234,7 @@ impl Acceptor {
                 "You had refused that proposal: a refusal must change nothing."
             }
             (Some((due, _)), Some(reported), _) if due.value == reported.value => {
-                "That is the wrong number: report that of the accepted proposal, and keep it apart from your promise."
+                "That is the wrong number: report the accepted proposal's number, and store it separately from your promise."
             }
             (Some((due, _)), Some(reported), _) if due.ballot == reported.ballot => {
                 "That is the wrong value: keep the number and the value of a proposal together."

@@ -69,7 +69,7 @@ pub(super) fn read(line: &str, role: Role, is_log: bool) -> Result<Option<Line>,
     let lacks = |name: &str, what: &str| {
         let is_for_log = !is_log && json.get("votes").is_some();
         format!(
-            "It needs the field \"{name}\" with {what}{}",
+            "That line needs the field \"{name}\" with {what}{}",
             if is_for_log { ", or the judge needs --log" } else { "" }
         )
     };

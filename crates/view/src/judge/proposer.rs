@@ -275,7 +275,7 @@ impl Proposer {
                     "Your value is that of proposal {}, but you must take that of the highest-numbered one (P2c).",
                     lower.ballot
                 ),
-                None => "That value may be chosen: take another only if no promise reports a proposal (P2c)."
+                None => "That value may already be chosen: take another only if no promise reports a proposal (P2c)."
                     .into(),
             };
             return broken(Rule::Value, format!("but a{from} had reported {}. {why}", name(highest)));

@@ -242,7 +242,7 @@ fn programs_that_cannot_be_judged_get_a_reason() {
     for (find, put, says) in [
         (promise, "print('hello\\x1b')\n", [prepare, "you printed `hello\\u{1b}`"]),
         (promise, "1 / 0\n", ["your program ended (exit", "ZeroDivisionError"]),
-        (promise, "while True: save()\n", [prepare, "none of them was done"]),
+        (promise, "while True: save()\n", [prepare, "without a `done` line"]),
         ("voted=voted", "voted=None", [prepare, "the field \"voted\""]),
         ("send(\"done\")", "pass", ["After the line {\"type\":\"start\"", "your program hangs"]),
         (

@@ -385,7 +385,7 @@ impl<'a> World<'a> {
             self.outcome.printed += text.len();
         }
         lines.truncate(lines.len() - printed.len().saturating_sub(3));
-        Err(format!("you printed {MAX_LINES} lines, and none of them was done"))
+        Err(format!("you printed {MAX_LINES} lines without a `done` line"))
     }
 
     fn give_program(&mut self, from: u16, read: &Line) -> Result<(), Violation> {

@@ -15,7 +15,7 @@ pub(super) fn client_label(client: &Client) -> String {
     match (&client.order, &client.got, &client.read) {
         (Some(drink), ..) => format!("waits for **{drink}**"),
         (_, _, Some(Some(drink))) => format!("read **{drink}**"),
-        (_, _, Some(None)) => "read that there is none".to_string(),
+        (_, _, Some(None)) => "read: no drink".to_string(),
         (_, Some(drink), _) => format!("has its **{drink}**"),
         (None, None, None) if client.was_refused => "was told **no**".to_string(),
         (None, None, None) => "is still thinking".to_string(),

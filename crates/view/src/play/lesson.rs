@@ -167,7 +167,7 @@ impl Part {
             self.goal.iter().chain(&self.bonus).flat_map(Goal::nodes).chain(self.mistake.map(Mistake::who));
         match named.find(|node| !self.cast.nodes().contains(node)) {
             Some(unknown_node) => Err(format!("{unknown_node} is named, but the cast has no {unknown_node}")),
-            None if self.goal.is_empty() => Err("it needs a goal, such as `c1 has tea`".into()),
+            None if self.goal.is_empty() => Err("the task needs a goal, such as `c1 has tea`".into()),
             None => Ok(()),
         }
     }

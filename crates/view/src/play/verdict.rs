@@ -59,7 +59,7 @@ fn check_goal(sandbox: &Sandbox, goal: &Goal) -> Verdict {
             Goal::Adopts(who, drink, slot) => check_adoption(sandbox, who, drink, *slot),
             Goal::Has(client, drink) => met_if(sandbox.clients()[client].got.as_ref() == Some(drink), format!("{client} has no {drink}.")),
             Goal::Read { client, drink, learner, is_peek } => check_read(sandbox, *client, drink, *learner, *is_peek),
-            Goal::Refused(client) => met_if(sandbox.clients()[client].was_refused, format!("Nobody has told {client} no.")),
+            Goal::Refused(client) => met_if(sandbox.clients()[client].was_refused, format!("No order of {client} has been refused.")),
             Goal::Messages(max) => check_messages(sandbox, *max),
             Goal::Lost(min) => {
                 let lost = until_served(sandbox).filter(|(_, fate)| *fate == Fate::Lost).count();

@@ -86,7 +86,7 @@ impl Sandbox {
             Move::Start(node) => self.on_start(*node),
             Move::Pause(node) | Move::Resume(node) => self.on_pause(*node, matches!(next, Move::Pause(_))),
             Move::Wipe(_) | Move::Replace(_) if self.cast.two_phase => {
-                Err("participants keep their disks".into())
+                Err("disks can't be lost or replaced in two-phase commit".into())
             }
             Move::Wipe(acceptor) => Ok(self.on_wipe(*acceptor)),
             Move::Replace(acceptor) => self.on_replace(*acceptor),
@@ -245,7 +245,7 @@ impl Sandbox {
                 "A proposer may abandon a proposal at any time. What was accepted stays with the acceptors."
             }
             NodeId::Learner(_) | NodeId::Client(_) => {
-                "What it knew, the acceptors and other learners know too."
+                "The acceptors and other learners still have everything that it knew."
             }
         };
         Ok(Moment::new(node, Mark::Fault, Explanation::new(format!("{node} is killed."), why))
@@ -267,12 +267,12 @@ impl Sandbox {
             }
             NodeId::Acceptor(_) if empty => "Its disk is empty, so it may neither promise nor accept.",
             NodeId::Acceptor(_) if self.cast.two_phase => {
-                "It reads from its disk whether it waits for a decision."
+                "It checks on its disk whether it said yes and still needs the decision."
             }
             NodeId::Acceptor(_) => {
                 "It reads its promise and its accepted proposals from its disk, and goes on where it stopped."
             }
-            NodeId::Proposer(_) if self.cast.two_phase => "Whatever it hadn't decided, it aborts.",
+            NodeId::Proposer(_) if self.cast.two_phase => "It aborts any order that it hadn't decided.",
             NodeId::Proposer(_) => narration::PROPOSER_RESTARTS,
             NodeId::Learner(_) | NodeId::Client(_) => "It asks the others for what it missed.",
         };
@@ -292,7 +292,7 @@ impl Sandbox {
         let explanation = match pause {
             true => Explanation::new(
                 format!("{node} is paused."),
-                "It doesn't know. When it resumes, it believes what it believed before.",
+                "It won't notice the pause, and will resume with the same state.",
             ),
             false => Explanation::new(format!("{node} resumes."), "For it, no time has passed."),
         };
@@ -324,7 +324,7 @@ impl Sandbox {
 
         let explanation = Explanation::new(
             format!("The disk of {node} is lost. It starts with an empty one."),
-            "It has forgotten its promises and its accepted proposals. If it went on, a chosen value could be lost.",
+            "It has forgotten its promises and its accepted proposals. If it kept voting, a chosen value could be lost.",
         );
         Moment::new(node, Mark::Fault, explanation)
     }
@@ -376,12 +376,12 @@ impl Sandbox {
         let explanation = match answer {
             _ if self.rosters().now.is_member((acceptor, disk)) => Explanation::new(
                 format!("{node} is replaced: its new disk is a member, and its old one no longer counts."),
-                "A majority has accepted these members. It held everything that was chosen.",
+                "A majority has accepted the new membership. That majority already held every chosen value.",
             ),
             ReconfigReply::UnderWay(progress) if progress.slots > 0 || !progress.silent.is_empty() => {
                 Explanation::new(
                     format!("The leader brings the new disk of {node} up to date."),
-                    "Nothing counts on it yet. Orders are served as before.",
+                    "The new disk doesn't count towards a majority yet. Orders are served as before.",
                 )
             }
             ReconfigReply::UnderWay(_) | ReconfigReply::Done { .. } => Explanation::new(
@@ -389,7 +389,7 @@ impl Sandbox {
                 "Until a majority has accepted them, a value needs a majority of the old and of the new members.",
             ),
             ReconfigReply::NotLeading { .. } => Explanation::new(
-                "Nobody leads, so nobody can replace it.",
+                "There is no leader to replace the disk.",
                 "Let time pass for a proposer first, so that it becomes the leader.",
             ),
             ReconfigReply::Other(_) => Explanation::new(
@@ -444,7 +444,7 @@ impl Sandbox {
         self.deliver_background();
         let explanation = Explanation::new(
             format!("{one} and {other} can no longer reach each other."),
-            "Both run. Each of them may believe that the other is dead.",
+            "Both are still running. Each may believe that the other is dead.",
         );
         Ok(Moment::new(one, Mark::Fault, explanation))
     }
@@ -459,7 +459,7 @@ impl Sandbox {
         self.deliver_background();
         let explanation = Explanation::new(
             format!("{one} and {other} hear each other again."),
-            "What was lost is sent again when time passes.",
+            "Lost messages are sent again when time passes.",
         );
         Ok(Moment::new(one, Mark::Plain, explanation))
     }
@@ -512,7 +512,7 @@ impl Sandbox {
             let explanation = Explanation::new(
                 format!("{node} has waited long enough, and asks {to}."),
                 match self.cast.two_phase {
-                    true => "It can’t know what became of its order.",
+                    true => "It can’t know whether its order was committed.",
                     false => "The order has a number, so it counts once, however often it is sent.",
                 },
             );

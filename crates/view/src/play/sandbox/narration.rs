@@ -72,8 +72,8 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             to,
             Mark::Plain,
             Explanation::new(
-                format!("{to} accepts the new members, in proposal {ballot}."),
-                "Its promises report that, so the next leader can't overlook it.",
+                format!("{to} accepts the new membership, in proposal {ballot}."),
+                "Its promises will report the change, so the next leader can't miss it.",
             ),
         ),
         MessageSummary::Promise { ballot, .. } => promise(sandbox, delivered, ballot),
@@ -195,7 +195,7 @@ fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             if let MessageSummary::ReadReplies { .. } = answer.summary {
                 explanation.why = read_reason(sandbox, answer);
             } else if sandbox.mistake() == Some(Mistake::Forgets(*to)) && !refuses {
-                explanation.why = "It keeps that in memory alone.".into();
+                explanation.why = "It keeps that only in memory, and saves nothing to disk.".into();
             }
             Moment::new(*to, mark, explanation).doing(Deed::of_sender(answer.summary, &carried(answer)))
         }
@@ -247,7 +247,7 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
             true => ("proposes", "It takes the value of the lowest-numbered proposal."),
             false => (
                 "must propose",
-                "Phase 2a takes the value of the highest-numbered proposal: it may be chosen.",
+                "Phase 2a takes the value of the highest-numbered proposal, which may already be chosen.",
             ),
         };
         let proposed =
@@ -360,7 +360,7 @@ fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRan
             Mark::Chosen,
             Explanation::new(
                 what,
-                "It was true before. The leader is the paper’s distinguished learner, and tells the others.",
+                "The choice was already final. The leader is the paper’s distinguished learner, and tells the others.",
             ),
         )
     } else if sandbox.chosen().values().any(|(chosen, _)| *chosen == ballot) && after.in_flight == 0 {
@@ -368,7 +368,7 @@ fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRan
             Mark::Plain,
             Explanation::new(
                 format!("{to} hears that {from} accepted {proposal}."),
-                "It knew enough already.",
+                "It has already heard from a majority.",
             ),
         )
     } else {
@@ -394,8 +394,8 @@ fn read_reason(sandbox: &Sandbox, answer: &Envelope) -> String {
     }
     let newest = sandbox.chosen().keys().next_back().copied().unwrap_or(Slot::ZERO);
     match sandbox.applied(*from) < newest {
-        true => format!("{from} asked nobody, and it is behind. {}", sandbox.describe_slot(newest)),
-        false => format!("{from} asked nobody, so the answer may be old."),
+        true => format!("{from} asked no acceptor, and is behind. {}", sandbox.describe_slot(newest)),
+        false => format!("{from} asked no acceptor, so the answer may be old."),
     }
 }
 
@@ -454,7 +454,7 @@ pub(super) fn wait(
             )
         } else {
             begins(
-                "It has heard of no leader for a while. It can't know whether the other one is dead or slow. Nobody can.",
+                "It has heard of no leader for a while. No process can tell whether a silent leader is dead or only slow.",
             )
         };
         return Moment::new(node, Mark::Ballot, explanation).at(ballot);

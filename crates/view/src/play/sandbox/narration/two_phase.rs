@@ -35,14 +35,14 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 Mark::Plain,
                 Explanation::new(
                     format!("{to} says yes."),
-                    "It has written down that it can do it. From here on it must wait for the decision.",
+                    "It has recorded on disk that it can commit, and must now wait for the coordinator's decision.",
                 ),
             ),
             None => (
                 Mark::Fault,
                 Explanation::new(
                     format!("{to} says no."),
-                    "It still waits for the decision about something else.",
+                    "It is still waiting for the decision on another order.",
                 ),
             ),
         },
@@ -67,7 +67,7 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 Mark::Chosen,
                 Explanation::new(
                     format!("All {all} have said yes: {to} decides to serve {drinks}."),
-                    "Everybody can do it, and nobody may change its mind.",
+                    "Every participant can commit, and none may take back its yes.",
                 ),
             ),
             None => {
@@ -78,15 +78,18 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
         },
         MessageSummary::Nack { .. } => (
             Mark::Fault,
-            Explanation::new(format!("{to} decides: no."), format!("{from} can't, so nobody may.")),
+            Explanation::new(
+                format!("{to} decides: no."),
+                format!("{from} can't commit, so all must abort."),
+            ),
         ),
         MessageSummary::Accept { .. } if drinks == NO_OP => {
-            (Mark::Fault, Explanation::new(format!("{to} is told to forget it."), "It is free again."))
+            (Mark::Fault, Explanation::new(format!("{to} is told to abort."), "It is free again."))
         }
         MessageSummary::Accept { .. } => (
             Mark::Plain,
             Explanation::new(
-                format!("{to} is told to do it: {drinks}."),
+                format!("{to} is told to commit: {drinks}."),
                 "It is free again, for the next order.",
             ),
         ),
@@ -103,12 +106,15 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
         ),
         MessageSummary::Refused { .. } => (
             Mark::Fault,
+            Explanation::new(format!("{to} is told: no."), "One missing yes is enough to abort the order."),
+        ),
+        _ => (
+            Mark::Plain,
             Explanation::new(
-                format!("{to} is told: no."),
-                "One that doesn't say yes is enough to stop everything.",
+                format!("{to} hears that {from} is done."),
+                "The decision doesn't depend on this reply.",
             ),
         ),
-        _ => (Mark::Plain, Explanation::new(format!("{to} hears that {from} is done."), "It need not know.")),
     };
 
     let deed = match summary {
@@ -124,7 +130,7 @@ pub(crate) fn wait(sandbox: &Sandbox, node: NodeId, sent: &Range<usize>) -> Mome
     if sandbox.find_message(sent, accept_of).is_some() {
         let explanation = Explanation::new(
             format!("{node} has waited long enough, and decides: no."),
-            "Not everybody has answered. It can't know why, so nobody may do it.",
+            "Not every participant has answered, so all must abort.",
         );
         return Moment::new(node, Mark::Fault, explanation);
     }
@@ -132,7 +138,7 @@ pub(crate) fn wait(sandbox: &Sandbox, node: NodeId, sent: &Range<usize>) -> Mome
         Some(ballot) => Explanation::new(
             format!("{node} keeps waiting."),
             format!(
-                "It has said yes to {}, so it may not decide alone: others may have been told to do it.",
+                "It has said yes to {}, so it may not decide alone: others may have been told to commit.",
                 ballot.proposer
             ),
         ),
