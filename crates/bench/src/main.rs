@@ -183,7 +183,10 @@ async fn run_instruction_count(flags: &Flags, (bin_dir, dir): (&Path, PathBuf)) 
     let profiles = dir.with_file_name("profiles");
     let counts = remove_data_on_success(instruction_count::run(bin_dir, &dir, &profiles).await, &dir)?;
     if !flags.json {
-        println!("`callgrind_annotate {}/put-64-learner` shows where they are spent", profiles.display());
+        println!(
+            "`callgrind_annotate {}/put-64-learner` shows where the instructions are spent",
+            profiles.display()
+        );
         println!("{}", Count::HEADER);
     }
     counts.iter().try_for_each(|count| report(flags, count, count.row()))

@@ -239,7 +239,7 @@ async fn measure(
             // memory. Real writes scatter them. Overwrite random keys to get the same effect.
             BackgroundLoad::start(&degraded.services, &degraded.case).wait_for_replies(keys as u64).await?;
             format!(
-                "{keys} keys put in {filled:.0?}, then as many random ones of them in {:.0?}",
+                "{keys} keys put in {filled:.0?}, then as many random overwrites in {:.0?}",
                 started_at.elapsed() - filled
             )
         }

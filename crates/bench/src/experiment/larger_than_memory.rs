@@ -103,7 +103,8 @@ fn memory_limit_bytes(case: &Case) -> u64 {
 fn limit_learner_memory(synod: &Synod, case: &Case) -> Result<()> {
     let max = Some(memory_limit_bytes(case));
     for learner in synod.processes.iter().filter(|process| process.part == ProcessKind::Learner) {
-        let pid = Pid::from_raw(learner.pid().try_into()?).context("a learner has no process")?;
+        let pid = Pid::from_raw(learner.pid().try_into()?)
+            .context("cannot set the learner's memory limit, because it has no valid process ID")?;
         prlimit(Some(pid), Resource::Data, Rlimit { current: max, maximum: max })?;
     }
     Ok(())

@@ -122,7 +122,7 @@ async fn measure_join(synod: &mut Synod, join: &JoinConfig, services: &[Service]
     let started_at = Instant::now();
     let load = BackgroundLoad::start(services, &join.case);
     load.wait_for_replies(join.case.keys as u64).await?;
-    println!("as many puts of random keys in {:.1?}", started_at.elapsed());
+    println!("the same number of puts to random keys took {:.1?}", started_at.elapsed());
     let phases = phases(synod, join, &load, dir).await?;
     load.all_succeeded()?;
     check_dip(join, &phases)

@@ -188,7 +188,7 @@ async fn measure(
     );
 
     let max = 3 * (synod.cluster.tuning.held_bytes >> 20);
-    ensure!(peaks.iter().all(|peak| *peak <= max), "a process took more than {max} MiB");
+    ensure!(peaks.iter().all(|peak| *peak <= max), "a process used more than {max} MiB of memory");
     Ok(())
 }
 

@@ -123,7 +123,7 @@ impl OverloadResult {
         let recovery_ms = self.recovered_ms.map_or_else(|| "not recovered".into(), |ms| format!("{ms} ms"));
         format!(
             "x{factor:<4} offered {offered_per_s:>8.0}/s, ok {ok_per_s:>8.0}/s ({:>4.0} % of the capacity), p50 {p50_us} us, p99 {p99_us} us, \
-             max {max_us} us; busy {busy}, unknown {unknown}, failed {failed}; as before after {recovery_ms}\n      memory MiB: {}; \
+             max {max_us} us; busy {busy}, unknown {unknown}, failed {failed}; recovery time: {recovery_ms}\n      memory MiB: {}; \
              generator {:.2} cores, at most {} ms late",
             100.0 * ok_per_s / self.capacity_per_s,
             memory.join(", "),
@@ -291,7 +291,7 @@ impl OpenLoop<'_> {
             sleep(RSS_SAMPLE_INTERVAL).await;
         }
         let stats = Arc::into_inner(stats).and_then(|stats| stats.into_inner().ok());
-        stats.context("a request is still in flight")
+        stats.context("cannot collect the results, because a request is still in flight")
     }
 }
 

@@ -103,7 +103,7 @@ async fn drive(
                 leader.write_all_buf(&mut out).await?;
             }
             read = learner.read(&mut replies) => {
-                unread_bytes += Some(read?).filter(|bytes| *bytes > 0).context("the learner has ended")?;
+                unread_bytes += Some(read?).filter(|bytes| *bytes > 0).context("the learner of the bare pipeline closed its connection")?;
                 pending_replies.drain(..unread_bytes / REPLY_BYTES).for_each(|reply| _ = reply.send(()));
                 unread_bytes %= REPLY_BYTES;
             }

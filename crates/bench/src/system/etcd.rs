@@ -152,7 +152,7 @@ impl Etcd {
     /// If it doesn't run.
     pub fn stop(&mut self, member: usize) -> Result<()> {
         let found = self.processes.iter().position(|process| process.id == member);
-        drop(self.processes.remove(found.context("the etcd member isn't running")?));
+        drop(self.processes.remove(found.context("cannot stop an etcd member that isn't running")?));
         Ok(())
     }
 

@@ -109,7 +109,7 @@ impl Synod {
 
     fn take_process(&mut self, kind: ProcessKind, id: usize) -> Result<Process> {
         let found = self.processes.iter().position(|process| (process.part, process.id) == (kind, id));
-        Ok(self.processes.remove(found.context("the process isn't running")?))
+        Ok(self.processes.remove(found.context("cannot stop a process that isn't running")?))
     }
 
     /// Restarts a stopped process, or starts a new process.

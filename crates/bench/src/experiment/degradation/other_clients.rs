@@ -75,7 +75,7 @@ impl OtherClients {
         others.start_revision = last.next().await?.revision;
 
         let more_mib = usage(synod).resident_bytes.saturating_sub(before.resident_bytes) >> 20;
-        Ok((others, format!("{count} watchers, for which the servers took {more_mib} MiB")))
+        Ok((others, format!("{count} watchers, which use {more_mib} MiB of the servers' memory")))
     }
 
     /// Grants `count` leases, which the client keeps renewing. Also returns a line of text about

@@ -77,7 +77,9 @@ impl Member {
             }
         };
         let client = tokio::time::timeout(STARTUP_TIMEOUT, ready).await;
-        let client = client.with_context(|| format!("the member doesn't answer; see {}", log.display()))?;
+        let client = client.with_context(|| {
+            format!("the member didn't answer after it was started; see {}", log.display())
+        })?;
         Ok(Member { process, url, client })
     }
 

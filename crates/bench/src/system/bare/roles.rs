@@ -175,7 +175,7 @@ async fn run_leader(port: u16, acceptors: &[u16], learners: &[u16]) -> Result<()
         (vec![0; acceptors.len()], VecDeque::new(), 0, Vec::new());
     while inbox.recv_many(&mut batch, usize::MAX).await > 0 {
         for input in batch.drain(..) {
-            match input.context("another process has ended")? {
+            match input.context("lost the connection to another process of the bare pipeline")? {
                 Input::Synced(acceptor, bytes) => synced_bytes[acceptor] = bytes,
                 Input::Puts(puts) => {
                     peers[..acceptors.len()].iter_mut().for_each(|peer| peer.push(&puts));
