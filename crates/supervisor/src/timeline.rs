@@ -241,7 +241,7 @@ impl Event {
             } => {
                 let mib = |bytes: &u64| bytes >> 20;
                 let rest = format!(
-                    "at most: acceptors {} MiB on disk, {} in memory; learners {} on disk, {} in memory",
+                    "largest acceptor: {} MiB on disk, {} MiB in memory; largest learner: {} MiB on disk, {} MiB in memory",
                     mib(acceptor_disk_bytes),
                     mib(acceptor_memory_bytes),
                     mib(learner_disk_bytes),

@@ -27,7 +27,7 @@ impl LocalCluster {
     /// # Errors
     /// If `text` isn't a valid cluster file, or the directory can't be written.
     pub fn create(text: &str, bin_dir: &Path, data_dir: &Path) -> Result<LocalCluster> {
-        let cluster = Cluster::parse(text, &[]).context("the new cluster file is invalid")?;
+        let cluster = Cluster::parse(text, &[]).context("the generated cluster file is invalid")?;
         let (bin_dir, data_dir) = (absolute(bin_dir), absolute(data_dir));
         let cluster_file = write_cluster_file(text, &data_dir)?;
         let local = LocalCluster { cluster, cluster_file, bin_dir, data_dir, only: None };

@@ -38,7 +38,8 @@ impl Servers {
                 .split_first()
                 .with_context(|| format!("the cluster file has no role with the id {id}"))?;
             for role in others {
-                symlink(local.log_of(*first), local.log_of(*role)).context("cannot link a server's log")?;
+                symlink(local.log_of(*first), local.log_of(*role))
+                    .context("cannot create a link to a server's log file")?;
             }
             servers.push(roles);
         }

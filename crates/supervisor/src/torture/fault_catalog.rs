@@ -111,11 +111,11 @@ const DISK_AND_NETWORK_FAULTS: &[FaultKind] = &[
     }),
     ("the leader hears nobody", |targets, _| {
         let leader = targets.leader();
-        targets.partition_one_way(format!("{leader} hears nobody"), |_, to| to == leader)
+        targets.partition_one_way(format!("all messages to {leader} are blocked"), |_, to| to == leader)
     }),
     ("nobody hears the leader", |targets, _| {
         let leader = targets.leader();
-        targets.partition_one_way(format!("nobody hears {leader}"), |from, _| from == leader)
+        targets.partition_one_way(format!("all messages from {leader} are blocked"), |from, _| from == leader)
     }),
     ("the leader reaches no quorum", |targets, random| {
         let leader = targets.leader();
@@ -153,7 +153,7 @@ const DISK_AND_NETWORK_FAULTS: &[FaultKind] = &[
         })
     }),
     ("a chain: each reaches its neighbours", |targets, _| {
-        let description = "each process reaches only others with numbers like its own".to_string();
+        let description = "chain partition: low-numbered and high-numbered processes can't reach each other; those in the middle reach both".to_string();
         targets.partition(description, |one, other| {
             targets.position_percent(one).abs_diff(targets.position_percent(other)) > 50
         })

@@ -127,8 +127,11 @@ impl Rounds {
         }
         if !all_serve {
             let down: Vec<_> = supervisor.state().down().into_iter().collect();
-            let subject =
-                if down.is_empty() { "a disk that was lost is".into() } else { names_with_verb(&down) };
+            let subject = if down.is_empty() {
+                "a process that lost its disk is".into()
+            } else {
+                names_with_verb(&down)
+            };
             self.fail(
                 self.round,
                 &format!("{subject} not back to normal {RECOVERY_TIMEOUT:?} after this fault: {what}"),

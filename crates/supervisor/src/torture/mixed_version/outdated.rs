@@ -97,7 +97,7 @@ async fn run(program: Program, cluster: Cluster, reached: Slot, ended: oneshot::
     let running = spawn_watched(&program, &exits).context("can't be started")?;
     let verdict = tokio::select! {
         Some(exit) = exit.recv() => {
-            let status = exit.status.context("can't be waited for")?;
+            let status = exit.status.context("has an exit status that can't be read")?;
             let is_refusal = status.code().is_some_and(|code| ![0, PANICKED].contains(&code));
             ensure!(is_refusal, "has crashed, or ended without an error ({status}); see {}", program.log.display());
             return Ok(());

@@ -76,10 +76,10 @@ impl RoundTrip {
 impl fmt::Display for RoundTrip {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rollback = match self.rollback {
-            Rollback::Rolling => "go back in turn",
-            Rollback::AfterCrash => "are killed at once, and go back",
+            Rollback::Rolling => "roll back to the earlier release one at a time",
+            Rollback::AfterCrash => "are all killed and rolled back to the earlier release",
         };
-        write!(f, "all processes start this release in turn, and later {rollback}")
+        write!(f, "all processes restart with this release one at a time, and later {rollback}")
     }
 }
 

@@ -45,7 +45,7 @@ impl Upgrade {
             let (is_upgraded, stderr) = self.admin_upgrade().await?;
             ensure!(
                 is_upgraded,
-                "with all on this release, the {time} `synod admin upgrade` failed: {stderr}"
+                "with all processes on this release, the {time} `synod admin upgrade` failed: {stderr}"
             );
         }
         Ok(())
@@ -66,7 +66,7 @@ impl Upgrade {
 
 impl fmt::Display for Upgrade {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "all processes start this release in turn, and `synod admin upgrade` runs")
+        write!(f, "all processes restart with this release one at a time, and `synod admin upgrade` runs")
     }
 }
 
