@@ -99,8 +99,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 warn!(
                     after = %page.head.to.revision,
                     hint = "use a larger disk, and restart this learner",
-                    "stopped fetching older revisions from peers, because the history has reached an \
-                     eighth of the disk, or the size of the free space"
+                    "stopped fetching older revisions from peers, because the history has reached its \
+                     size limit (1/8 of the disk or the remaining free space, whichever is less)"
                 );
                 return count;
             }

@@ -299,8 +299,9 @@ impl FileSet {
                         wanted_s = min_age_s,
                         bytes = used_bytes,
                         hint = "use a larger disk",
-                        "dropping old revisions early, because the history has reached an eighth of the \
-                         disk, or the size of the free space; lists and watches may fail as \"compacted\""
+                        "dropping old revisions early, because the history has reached its size limit \
+                         (1/8 of the disk or the remaining free space, whichever is less); \
+                         lists and watches may fail as \"compacted\""
                     );
                 }
             }

@@ -52,7 +52,9 @@ pub enum EngineError {
     )]
     Halfway(Box<EngineError>),
     /// Too many tables wait to be merged, because the disk is full.
-    #[error("{runs} tables are waiting to be merged. Free space in the data directory")]
+    #[error(
+        "the disk is too full to compact the store ({runs} tables are waiting). Free space in the data directory"
+    )]
     Uncompacted {
         /// The number of level-0 runs.
         runs: usize,

@@ -70,7 +70,7 @@ pub(super) fn encode_current(number: u64, checksum: u128) -> Vec<u8> {
 pub(super) fn read(folder: &Path) -> Result<Option<Manifest>, EngineError> {
     let Some((number, checksum)) = read_current(folder)? else {
         return match std::fs::read_dir(folder.join(TABLES)).map(|mut entries| entries.next()) {
-            Ok(Some(_)) => Err(damaged("it has tables, but the file `current` is missing")),
+            Ok(Some(_)) => Err(damaged("table files exist, but the file `current` is missing")),
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(EngineError::io("list", folder.join(TABLES))(error))
             }

@@ -255,7 +255,7 @@ impl LsmCheckpointWriter {
             Ok(renamed) => {
                 tracing::warn!(renamed = %renamed.display(), "set the corrupt store aside; it is no longer needed, and you can delete it")
             }
-            Err(error) => tracing::warn!(%error, "can't set the replaced store aside; deleting it instead"),
+            Err(error) => tracing::warn!(%error, "can't rename the old, replaced store; deleting it instead"),
         }
     }
 

@@ -190,7 +190,7 @@ impl Tree {
         for table in tree.current_version().iter_tables() {
             if table.path.file_name() != Some(table.id().to_string().as_ref()) {
                 return Err(EngineError::Damaged(format!(
-                    "a table's file has the name of table {}",
+                    "the file that holds table {} has the wrong name",
                     table.id()
                 )));
             }
