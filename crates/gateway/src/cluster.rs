@@ -128,8 +128,10 @@ impl CallContext {
         wanted: Change,
     ) -> Result<(Option<ResponseHeader>, Vec<Member>), EtcdError> {
         self.check_root().await?;
-        let registry =
-            self.membership.registry().ok_or_else(|| EtcdError::internal("there is no member list"))?;
+        let registry = self
+            .membership
+            .registry()
+            .ok_or_else(|| EtcdError::internal("can't change members without a member list"))?;
 
         // Read the revision first, because a member that removes itself can't read afterwards.
         let revision = self.current_revision().await?;

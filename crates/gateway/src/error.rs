@@ -125,7 +125,7 @@ impl EtcdError {
     /// Synod writes the current values of those keys again, so they add to the transaction's size.
     pub(crate) fn kept_values_too_large(kept_bytes: usize) -> EtcdError {
         let cause = format!(
-            "the transaction keeps at least {kept_bytes} bytes of values with ignore_value. Synod writes those values \
+            "puts with ignore_value refer to at least {kept_bytes} bytes of existing values. Synod writes those values \
              again, so they count towards the size limit of a transaction: split it into smaller transactions"
         );
         let status = with_prefix(Code::InvalidArgument, "request is too large");

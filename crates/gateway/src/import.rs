@@ -441,7 +441,8 @@ impl Import {
 
         let own = current().await?;
         let watches = if own.0 >= theirs + REVISION_MARGIN / 2 {
-            let others = if own > before { ". So do the watches that are already open at Synod" } else { "" };
+            let others =
+                if own > before { ". The same applies to watches already open at Synod" } else { "" };
             format!(
                 "Synod continues from revision {}, far above etcd's, so fencing tokens keep increasing. A \
                  watch that moves to Synod fails with \"compacted\" and must list its keys again{others}",

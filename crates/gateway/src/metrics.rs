@@ -127,7 +127,10 @@ impl Exporter {
         )
         .value(etcd_revision(poller.high_water().get()) as f64);
 
-        page.gauge("etcd_network_active_peers", "Whether this other member is active.");
+        page.gauge(
+            "etcd_network_active_peers",
+            "1 if the member in the Remote label is running and reaches a quorum, otherwise 0.",
+        );
         let serving = self.membership.serving();
         for peer in self.membership.all().iter().filter(|peer| peer.id != id && !peer.is_learner) {
             let labels = [("Local", format!("{id:x}")), ("Remote", format!("{:x}", peer.id))];

@@ -190,7 +190,8 @@ impl Server {
         }
 
         // The first port provides the address under which the gateway advertises itself.
-        let (first, port) = listeners.first().ok_or_else(|| io::Error::other("no address was named"))?;
+        let (first, port) =
+            listeners.first().ok_or_else(|| io::Error::other("no client address to listen on"))?;
         let announced = |listener: &Port, port: &PortPlan| {
             listener.bound().map_or_else(|| port.config.address.clone(), |bound| bound.to_string())
         };

@@ -112,7 +112,7 @@ pub(crate) fn watch(
             biased;
             () = sender.closed() => {}
             () = sender.stalled(origin.progress()) => {
-                origin.evict("the client stopped reading watch events whose memory other requests need");
+                origin.evict("the client stopped reading watch events, and other requests need the memory");
             }
             () = serve => {}
         }

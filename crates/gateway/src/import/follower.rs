@@ -285,7 +285,7 @@ impl Follower {
                     name()
                 );
                 reason = Some(format!(
-                    "revision {revision} writes more to {} than Synod's limits allow, so that write was \
+                    "in revision {revision}, the write to {} exceeds Synod's size limits, so that write was \
                      left out",
                     name()
                 ));

@@ -85,9 +85,9 @@ pub(super) async fn check(
     let Some(example) = conflicts.keys().next() else {
         if let Some(example) = unproven.first() {
             println!(
-                "WARNING: the import creates {} keys, such as {}, whose lease has ended at Synod, or \
-                 which Synod's history doesn't cover. If a client has released or deleted one of them at \
-                 Synod, it will reappear",
+                "WARNING: the import creates {} keys, such as {}, that a client may have released or \
+                 deleted at Synod. The import can't tell, because their leases have ended at Synod or \
+                 Synod's history doesn't go back far enough. Any such key will reappear",
                 unproven.len(),
                 excerpt(&escape(example))
             );

@@ -122,7 +122,7 @@ impl CallContext {
                 Err(EtcdError::MemoryQuota) => {
                     return Err(taken_effect_error(
                         revision,
-                        "they are too large for the memory quota, held_bytes",
+                        "they are too large for the memory quota (the held_bytes setting)",
                     ));
                 }
                 Err(EtcdError::Compacted) => {

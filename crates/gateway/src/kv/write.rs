@@ -35,7 +35,7 @@ impl CallContext {
 
         match result? {
             (header, Response::ResponsePut(put)) => Ok(PutResponse { header, ..put }),
-            _ => Err(EtcdError::internal("a put has another kind of response")),
+            _ => Err(EtcdError::internal("wrong response type for a put")),
         }
     }
 
@@ -46,7 +46,7 @@ impl CallContext {
     ) -> Result<DeleteRangeResponse, EtcdError> {
         match self.single_op_txn(Request::RequestDeleteRange(request), share).await? {
             (header, Response::ResponseDeleteRange(deleted)) => Ok(DeleteRangeResponse { header, ..deleted }),
-            _ => Err(EtcdError::internal("a delete has another kind of response")),
+            _ => Err(EtcdError::internal("wrong response type for a delete")),
         }
     }
 

@@ -134,7 +134,7 @@ pub(super) fn warn_of_caps(flags: &Flags, cluster: &Cluster) {
     // `u32::MAX` is etcd's default and means "no limit", so it causes no warning.
     let max_streams = max_calls(cluster.tuning.held_bytes);
     if (max_streams + 1..u32::MAX).contains(&rules(flags).0.max_streams) {
-        warn("max-concurrent-streams", format!("{max_streams} by the memory quota, SYNOD_HELD_BYTES"));
+        warn("max-concurrent-streams", format!("{max_streams} by the memory quota (SYNOD_HELD_BYTES)"));
     }
 }
 

@@ -302,7 +302,10 @@ pub(super) fn render(page: &mut MetricsPage) {
 
     // Leave out the methods that are slow by design. etcd's alerting rule reads this histogram, and
     // would treat their unary RPCs of over 0.15 s as a fault.
-    page.histograms("grpc_server_handling_seconds", "Duration of RPCs, except those that block by design.");
+    page.histograms(
+        "grpc_server_handling_seconds",
+        "Duration of RPCs, excluding methods that are expected to be slow.",
+    );
     for method in METHODS.values().filter(|method| method.started.load(Relaxed) > 0) {
         if !method.is_one_of(&WAITS) && !method.is_one_of(&SLOW_BY_DESIGN) {
             method.add_latencies(page, method.labels(), SECOND_US);

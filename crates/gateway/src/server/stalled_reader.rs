@@ -100,7 +100,7 @@ impl Supervised {
 async fn evict_if_stalled(unwritten: Weak<ReadProgress>, limiter: Arc<CallerLimiter>, origin: Origin) {
     while let Some(idle_time) = unwritten.upgrade().map(|progress| progress.idle_time()) {
         if idle_time >= MAX_STALL && limiter.is_contested() {
-            return origin.evict("the client stopped reading a response whose memory other requests need");
+            return origin.evict("the client stopped reading a response, and other requests need the memory");
         }
         sleep(CHECK_INTERVAL).await;
     }

@@ -41,7 +41,7 @@ pub(super) fn choose(memory_bytes: u64) -> usize {
             variable = GATEWAY_THREADS_VARIABLE,
             min = 1,
             max = MAX_WORKERS,
-            "ignored a variable that isn't a whole number in the allowed range"
+            "ignored an environment variable whose value isn't a whole number in the allowed range"
         );
     }
 

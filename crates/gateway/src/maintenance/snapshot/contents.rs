@@ -134,8 +134,8 @@ fn bcrypt_hashes(ctx: &CallContext, rights: &Rights, stored: Vec<EtcdPassword>) 
             count = lacking.len(),
             users = ?&lacking[..lacking.len().min(MAX_LOGGED_USERS)],
             hint = "from cluster version 5 on, a password is included once it has been set or used",
-            "this snapshot has some passwords only in Synod's format: Synod restores them, but etcd would \
-             not"
+            "some passwords in this snapshot are stored only in Synod's format, and would be lost if the \
+             snapshot were restored into etcd"
         );
     }
     hashes
