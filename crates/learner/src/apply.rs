@@ -159,8 +159,8 @@ impl<S: Storage> ApplyLoop<'_, S> {
             warn!(
                 hint = "if all learners log this, run the earlier release on all learners until they have \
                         caught up",
-                "S7: fetching a peer's snapshot, because the next slot needs lease owners, which the \
-                 earlier release that wrote this state didn't record"
+                "S7: fetching a peer's snapshot, because applying the next log slot requires knowing which \
+                 user owns each lease, and the earlier release that wrote this state didn't record that"
             );
             let log = self.replication.log();
             self.snapshot_receiver.begin(log.next().next(), log.known(), self.state, effects);

@@ -319,8 +319,10 @@ impl DivergenceDetector {
 fn describe_difference(PeerComparison { equal, differs }: PeerComparison) -> String {
     match differs {
         Some(differs) if differs == equal.next() => format!("slot {differs} is the first that differs"),
-        Some(differs) if equal == Slot::ZERO => format!("slot {differs} differs, perhaps earlier ones too"),
-        Some(differs) => format!("slot {differs} differs, slot {equal} doesn't"),
+        Some(differs) if equal == Slot::ZERO => {
+            format!("the states differ at slot {differs}, and possibly earlier")
+        }
+        Some(differs) => format!("the states match at slot {equal} but differ at slot {differs}"),
         None => format!("slot {equal} doesn't differ"),
     }
 }

@@ -108,7 +108,7 @@ impl<S: Storage> Learner<S> {
     ) -> Result<(), ProtocolViolation> {
         let ballot = chosen.ballot;
         if ballot.proposer != from || ballot.is_none() {
-            return Err(ProtocolViolation::new(from, format!("S5: ballot {ballot} isn't the sender's")));
+            return Err(ProtocolViolation::new(from, format!("S5: the sender doesn't own ballot {ballot}")));
         }
         if ballot > self.state.leader {
             info!(%ballot, slot = %chosen.prefix, "following a new leader");

@@ -163,7 +163,7 @@ impl StateFiles {
         let (file, remedy) = self.integrity.corruption()?;
         let consequence = match remedy {
             Remedy::Checkpoint => "a restart would lose its state",
-            Remedy::Snapshot => "it stops if a request needs the corrupt part",
+            Remedy::Snapshot => "the learner will stop if a request reads the corrupt data",
         };
 
         let needed_bytes = second_store_bytes(learner);

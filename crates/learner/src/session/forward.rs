@@ -86,7 +86,9 @@ impl Forwarder {
             Some((origin, tag)) => send_refusal(origin, tag, reason, effects),
             // The refusal is for this learner's own command, an evicted tag or an earlier
             // incarnation, or it is a duplicate.
-            None => debug!(%from, tag, "ignored a refusal that no client is waiting for"),
+            None => {
+                debug!(%from, tag, "ignored the refusal of a forwarded request, because no client is waiting for it")
+            }
         }
     }
 

@@ -152,7 +152,7 @@ impl<R> Rounds<R> {
         let QuorumReply { from, round: number, highest, disk, positions } = reply;
         merge(&mut self.positions, &positions);
         let Some(index) = self.in_flight.iter().position(|round| round.number == number) else {
-            debug!(%from, round = number, "ignored a reply to a round that isn't in flight");
+            debug!(%from, round = number, "ignored a reply to a quorum read that isn't in progress");
             return None;
         };
 
