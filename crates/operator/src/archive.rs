@@ -87,7 +87,7 @@ pub enum ArchiveError {
     Locked,
     /// The directory holds the history of another cluster, or of this one before a rollback.
     #[error(
-        "this archive holds another history than the cluster's\n\
+        "this archive holds another history, which doesn't match the cluster's log\n\
          hint: use a new directory; each cluster needs its own, and so does a cluster that was restored or \
          rolled back"
     )]

@@ -103,7 +103,7 @@ pub enum FormError {
     DifferentClusters(String),
     /// An acceptor is prepared under a different formation than the open acceptors.
     #[error(
-        "the cluster is already formed, but the data directory of {0} comes from another formation; nothing \
+        "the cluster is already formed, but the data directory of {0} comes from a different attempt to form it; nothing \
          was changed\n\
          hint: restart the acceptor with its original data directory"
     )]

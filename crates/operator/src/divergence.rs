@@ -68,7 +68,7 @@ pub enum DivergenceError {
     /// This learner still serves a different state, because it hasn't accepted the operator's
     /// decision.
     #[error(
-        "{0} is still serving a different state, and did not accept the decision: {1}. The learner named in \
+        "{0} is still serving a different state, and could not be taken out of service: {1}. The learner named in \
          --trust still serves no clients"
     )]
     StillServing(LearnerId, String),
@@ -289,7 +289,7 @@ impl Display for Divergence {
              that came after the checkpoint.\n\
              3. Compare the keys above with what clients wrote, and read each host's logs for disk or memory errors and for \
              an older release.\n\
-             Then declare it: `synod admin divergence --trust LEARNER`"
+             Then name the learner with the right state: `synod admin divergence --trust LEARNER`"
         )
     }
 }

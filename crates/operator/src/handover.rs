@@ -119,7 +119,7 @@ pub async fn move_leader(
             let why = match reply.await {
                 Ok(MoveReply::NoSuccessor) => {
                     "no successor is ready (a successor must run this release, reach a quorum of acceptors and a \
-                     learner, and have no greater handicap than the leader)"
+                     learner, and have links and a learner in no worse condition than the leader's)"
                 }
                 Ok(MoveReply::Busy) => "a membership change or another handover is in progress",
                 _ => "the handover timed out",

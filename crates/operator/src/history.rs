@@ -40,7 +40,7 @@ impl HistoryUnavailable {
             (Ok(HistoryReply::Forgotten), _) => format!("{learner} has discarded it"),
             (Ok(HistoryReply::Refused(refusal)), _) => format!("{learner}: {refusal}"),
             (_, Some(obstacle)) => format!("{learner}: {obstacle}"),
-            (Ok(_), None) => format!("{learner} can't provide it at the moment"),
+            (Ok(_), None) => format!("{learner} can't provide the history at the moment"),
             (Err(error @ (RpcError::Silent(_) | RpcError::Closed)), None) => {
                 format!("{learner}: {error} (its release may not support this request)")
             }

@@ -393,7 +393,7 @@ pub async fn load_reporting(
     }
     if without_leases {
         progress.report(&format!(
-            "left out {} keys with a lease, and {} leases",
+            "left out {} keys that are attached to leases, and {} leases (--without-leases)",
             summary.keys - keys,
             leases.len()
         ));

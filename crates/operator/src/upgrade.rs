@@ -89,7 +89,7 @@ pub async fn upgrade(
     // A session that stays open expires by itself.
     let _ = client.close().await;
     confirmed?;
-    report(&format!("the log has reached cluster version {version}"));
+    report(&format!("cluster version {version} is committed to the replicated log"));
     wait_until_durable(cluster, members, version, timeout).await?;
     Ok(version)
 }

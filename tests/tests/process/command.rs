@@ -53,7 +53,7 @@ async fn exit_codes_0_to_3() {
     expect(&run(&["put", "long"], &long).await, 1, b"");
 
     // The limit of a value rises up to its maximum, and never falls.
-    let raised = b"no storage quota\na value may have 2097152 bytes\n";
+    let raised = b"no storage quota\nthe value size limit is 2097152 bytes\n";
     expect(&run(&["admin", "limit", "--value-bytes", "2MiB"], b"").await, 0, raised);
     expect(&run(&["admin", "limit", "--value-bytes", "1MiB"], b"").await, 1, b"");
     expect(&run(&["admin", "limit", "--value-bytes", "5MiB"], b"").await, 2, b"");

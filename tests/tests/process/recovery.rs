@@ -308,5 +308,5 @@ async fn s12_one_lost_vote_is_noticed_after_all_have_restarted_and_an_empty_disk
     synod::membership::reconfigure(&daemons.cluster, &edit, Duration::from_secs(1), |_| {})
         .await
         .unwrap_err();
-    says(&synod(&daemons, "status", 3).await, &["no quorum", "a1 isn't open", "isn't a member yet"]);
+    says(&synod(&daemons, "status", 3).await, &["no quorum", "a1 isn't open", "not the one recorded"]);
 }

@@ -34,13 +34,13 @@ use crate::source::Source;
 enum Difference {
     #[error("the cluster's log ends at slot {0}, before the end of the archive")]
     Shorter(Slot),
-    #[error("the cluster was at revision {0} in the archive's last slot")]
+    #[error("at the slot where the archive ends, the cluster had a different revision ({0})")]
     Revision(Revision),
     #[error("the cluster and the archive have different changes in slot {0}")]
     Entry(Slot),
-    #[error("the cluster had different keys or values in the archive's last slot")]
+    #[error("at the slot where the archive ends, the cluster had different keys or values")]
     Keys,
-    #[error("the cluster had different leases, users or roles in the archive's last slot")]
+    #[error("at the slot where the archive ends, the cluster had different leases, users or roles")]
     LeasesOrRights,
 }
 

@@ -46,7 +46,7 @@ impl SlotTrace {
         let Some((MessageSummary::Chosen { ballot, .. }, chosen_us)) =
             first(|it| matches!(it, MessageSummary::Chosen { .. }))
         else {
-            return format!("Slot {slot}: no process remembers that it was chosen.");
+            return format!("Slot {slot}: no recorded event shows that it was chosen.");
         };
         match first(|it| matches!(it, MessageSummary::Accept { .. })) {
             Some((_, requested_us)) if requested_us <= chosen_us => {

@@ -52,7 +52,7 @@ pub enum HostError {
     Occupied(String, NodeId),
     /// A role on the old host still answers.
     #[error(
-        "{0} still runs at {1}, and would run twice; nothing was changed\nhint: stop the old host's processes first"
+        "cannot replace the host, because {0} is still running at {1}; nothing was changed\nhint: stop the old host's processes first"
     )]
     NotLost(NodeId, String),
     /// Roles of the new host don't answer.
@@ -130,7 +130,7 @@ impl HostReplacement {
                 return Err(self.unknown(&rosters.now));
             }
 
-            report(&format!("no member is at {}, and {} is in the cluster already", self.old, self.new));
+            report(&format!("the old host {} has no members, and the new host {} is already in the cluster", self.old, self.new));
         }
 
         refuse_running_roles(&file.with_rosters(&rosters.in_force(), None), &roles).await?;

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_millis(7_500);
 #[derive(Debug, thiserror::Error)]
 pub enum Obstacle {
     /// The cluster may not be formed yet.
-    #[error("no other member reports a cluster")]
+    #[error("no other member reports that the cluster has been formed")]
     NoCluster,
     /// The cluster is unavailable.
     #[error("no quorum of the other acceptors answers")]
@@ -47,7 +47,7 @@ pub enum Obstacle {
     NotMember,
     /// The roster has another address for the acceptor, so this server may be a duplicate of the
     /// real member.
-    #[error("the cluster expects it at another address, {0}")]
+    #[error("the member list has a different address for this acceptor, {0}")]
     OtherAddress(String),
     /// The member's disk still answers at this address, so this server is a duplicate of the real
     /// member.

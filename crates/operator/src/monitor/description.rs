@@ -88,7 +88,7 @@ fn proposer(samples: &Samples, process: &ProcessSamples, status: &ProposerStatus
             };
             let why = [
                 format!(
-                    "A quorum of acceptors has promised {ballot}: only {} may put commands in order.",
+                    "A quorum of acceptors has promised {ballot}: only {} may propose commands.",
                     ballot.proposer
                 ),
                 format!("Everything up to slot {} is chosen. {in_flight}", format_thousands(status.chosen.0)),

@@ -63,7 +63,7 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
 
     for Interval { since, until } in stalled(samples) {
         let time = duration(until.unwrap_or(now).saturating_sub(since));
-        let description = format!("Nothing was chosen for {time}, though commands waited");
+        let description = format!("Nothing was chosen for {time}, with commands pending");
         events.push(Event { at: since, nodes: Vec::new(), description });
     }
 

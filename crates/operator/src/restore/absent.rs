@@ -31,7 +31,7 @@ pub async fn absent_founders(file: &Cluster) -> Option<String> {
     let places = places(file, &absent)?;
     let remedy = Remedy::RestoreWithoutSilent.worded(deployment);
     Some(format!(
-        "no answer from {places}: a new cluster with this file would wait for them. To form it without them, {remedy}"
+        "no answer from {places}: a new cluster formed from this cluster file would wait for them. To form it without them, {remedy}"
     ))
 }
 

@@ -74,7 +74,7 @@ impl Misfits {
 
             if self.count <= MAX_NAMED {
                 let key = excerpt(&escape(key));
-                report(&format!("too long: {key} has {key_bytes} bytes, and its value {value_bytes}"));
+                report(&format!("too long: {key} has {key_bytes} bytes, and its value {value_bytes} bytes"));
             } else if self.count == MAX_NAMED + 1 {
                 report("more keys or values are too long");
             }

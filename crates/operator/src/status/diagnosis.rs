@@ -151,7 +151,7 @@ impl Diagnosis {
                 Some("links between the other members are down")
             } else {
                 Some(
-                    "the other members need it, because of stale cluster files or an unfinished membership change",
+                    "the other members can't work without this one, because of stale cluster files or an unfinished membership change",
                 )
             }
         };

@@ -37,7 +37,7 @@ impl Sign {
         let recover = Remedy::Recover.worded(deployment);
         let (fact, remedy) = match self {
             Sign::OtherDisk(acceptor) => (
-                "its disk isn't a member yet".into(),
+                "its disk is not the one recorded in the member list".into(),
                 format!("mount its old disk, or if that is lost, run {}", deployment.replacement(acceptor)),
             ),
             Sign::RolledBack { acceptor, reached, now } => (

@@ -251,7 +251,7 @@ impl LearnerTolerance {
             ),
             (_, [only], _) if *up > 1 => {
                 format!(
-                    "{only} may not fail: no other learner has the slots below {floor}, which the acceptors have discarded"
+                    "{only} must not fail: no other learner has the slots below {floor}, which the acceptors have discarded"
                 )
             }
             (_, _, 0) => "no more learner may fail".into(),

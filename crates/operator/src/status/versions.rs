@@ -180,7 +180,7 @@ impl Inventory {
     pub(crate) fn background(&self) -> Background {
         let mut problems = self.missing_gateways.clone();
         if let Some(Loading { advice, .. }) = &self.releases.loading {
-            let problem = ProblemKind::Loading.at(Impact::Outage, "the cluster is being loaded");
+            let problem = ProblemKind::Loading.at(Impact::Outage, "a backup is being restored");
             problems.push(problem.fixed_by(format!("if the restore was interrupted: {advice}")));
         }
         for (name, why) in &self.announced {

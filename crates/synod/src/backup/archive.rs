@@ -43,7 +43,7 @@ impl Archive {
         let names_file = carry.as_ref().is_none_or(|carry| carry.contains("%p") || carry.contains("%f"));
         ensure!(
             names_file,
-            Usage("the command of --carry must refer to the file, as in 'cp %p /mnt/far/%f'".into())
+            Usage("the --carry command must contain %p or %f, as in 'cp %p /mnt/far/%f'".into())
         );
         let usual = Duration::from_secs(if carry.is_some() { 60 } else { 3_600 });
         let finish_every = finish_every.unwrap_or(usual.min(keep.unwrap_or(usual)));

@@ -544,7 +544,7 @@ async fn limit(
     // `--value-bytes` was given, or if the limit was raised earlier.
     let text = if value_bytes.is_some() || value_limit > invocation.cluster.limits.value_bytes {
         let total = quota.map_or("no storage quota".into(), status::quota_usage);
-        format!("{total}\na value may have {value_limit} bytes")
+        format!("{total}\nthe value size limit is {value_limit} bytes")
     } else {
         quota.map_or("no limit".into(), status::quota_usage)
     };

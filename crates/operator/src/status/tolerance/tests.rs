@@ -172,7 +172,7 @@ fn s8_learners_count_if_they_hold_what_acceptors_dropped() {
             &[0, 99, 98],
             100,
             0,
-            "l2 may not fail: no other learner has the slots below 100, which the acceptors have discarded (1 of 3 needed, 3 up)",
+            "l2 must not fail: no other learner has the slots below 100, which the acceptors have discarded (1 of 3 needed, 3 up)",
         ),
         // Nothing was dropped: acceptors have everything.
         (3, &[0, 0, 0], 1, 2, "2 more learners may fail (1 of 3 needed, 3 up)"),
