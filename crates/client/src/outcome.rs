@@ -94,7 +94,7 @@ impl Failure {
 fn untaken_message(trouble: Option<&str>) -> String {
     match trouble {
         Some(trouble) => format!("the request timed out and had no effect: {trouble}"),
-        None => "the request timed out and had no effect; the client saw no fault in the cluster before the \
+        None => "the request timed out and had no effect; the client detected no cluster failure before the \
              deadline\n\
              hint: try again with a longer deadline, and check that this program isn't blocked or paused"
             .into(),

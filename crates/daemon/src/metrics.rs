@@ -388,7 +388,7 @@ impl Page {
         );
         self.gauge(
             "reliable",
-            "Whether the cluster could depend on this role if another member failed",
+            "Whether this role is working, is healthy, has no corrupt data, and would be able to restart",
             u8::from(snapshot.is_reliable()),
         );
 
@@ -438,7 +438,7 @@ impl Page {
         if let Some(SpareDisks { acceptors, learners }) = snapshot.spare_disks {
             self.0.gauge(
                 "synod_spare_disks",
-                "Number of disks of this kind that the cluster can lose and keep working; reported by \
+                "Number of acceptor or learner disks that the cluster can lose and keep working; reported by \
                  the leader",
             );
             self.0.labelled([("kind", "acceptor")], acceptors.to_f64());

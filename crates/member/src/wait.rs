@@ -62,7 +62,7 @@ pub(crate) enum Wait {
     Locked(PathBuf),
     #[error("{0} is loading the data into the new cluster")]
     Load(String),
-    #[error("the cluster hasn't recorded this member yet")]
+    #[error("the update of this member's entry in the member list timed out, and is being retried")]
     Unrecorded,
     #[error("this member is still catching up, or the leader doesn't reach its peer URL ({0})")]
     Unadmitted(String),

@@ -59,7 +59,7 @@ pub enum RecoveryError {
     /// The best base is a backup that doesn't record its cluster's id, and nothing else shows that
     /// it comes from the same cluster as the other survivors.
     #[error(
-        "{0} is newer than the other survivors, but has no cluster ID, and nothing ties it to them; nothing \
+        "{0} is newer than the other survivors, but has no cluster ID, and may be from another cluster; nothing \
          was changed\n\
          hint: leave it out. If it does belong to this cluster, leave out the older survivors instead, and \
          stop those that are running"
@@ -70,7 +70,7 @@ pub enum RecoveryError {
     #[error(
         "the running cluster needs no recovery, because it has a quorum of acceptors and a learner with its \
          keys; nothing was changed\n\
-         hint: run `synod status` to see what it lacks. To replace it anyway, stop it and pass its data \
+         hint: run `synod status` to see what is down. To replace the cluster anyway, stop it and pass its data \
          directories"
     )]
     NotLost,

@@ -229,7 +229,7 @@ pub(crate) fn describe_unlinked(name: &str) -> String {
     line(
         "unlinked",
         format!(
-            "{name}: the surviving votes don't connect it to the base state, so only their keys were compared"
+            "{name}: the votes between this state and the base state are gone, so only the keys of the two states were compared"
         ),
     )
 }
@@ -254,7 +254,7 @@ pub(crate) fn describe_gap(
         if running.is_empty() {
             return [text, String::new()];
         }
-        let advice = "Their journals may reach further back: stop them, and run this again with their data directories.";
+        let advice = "These acceptors may still have older votes in their journals: stop them, and run this command again with their data directories.";
         [text, line("", format!("Running acceptors don't send votes that they have truncated. They sent only these: {}. {advice}", running.join(", ")))]
     })
 }
@@ -359,7 +359,7 @@ impl Findings {
     /// gap.
     fn describe_uncertain(&self, voted: Slot) -> String {
         if self.doubt.is_some() {
-            format!("the base, and all else up to {}", self.last)
+            format!("the base state, and all later writes up to {}", self.last)
         } else if voted == self.certain.slot {
             String::from(if self.earlier.is_some() { "nothing more" } else { "nothing" })
         } else {
@@ -373,13 +373,20 @@ impl Findings {
     fn describe_missing(&self, voted: Slot) -> Option<String> {
         let Findings { base: (_, base), choice, certain, last, .. } = self;
         if choice.chosen > last.slot {
-            Some(format!("the writes after {last}; slots up to {} at least were chosen", choice.chosen))
+            Some(format!(
+                "the writes after {last}; the old cluster had committed at least up to slot {}",
+                choice.chosen
+            ))
         } else if choice.is_complete && last.slot == voted {
             None
         } else if self.replay_doubt.is_some() && last.slot > *base {
-            Some(format!("perhaps writes after {certain}, since what the later votes did can't be verified"))
+            Some(format!(
+                "perhaps writes after {certain}, since the outcome of the later votes can't be verified"
+            ))
         } else {
-            Some(format!("perhaps writes after {certain}, if only lost processes had them"))
+            Some(format!(
+                "perhaps writes after {certain}, if they were stored only on processes that are lost"
+            ))
         }
     }
 }

@@ -42,16 +42,16 @@ const CHUNK_BYTES: u64 = 256 << 10;
 /// may be this much earlier than the timestamp of a preceding slot.
 const CLOCK_TOLERANCE_US: u64 = 5_000_000;
 /// The explanations that the report gives if no part of the base is certain.
-const UNTIED: &str = "the backup has no cluster ID, and nothing ties it to the other survivors; make sure that it belongs to this cluster";
-const NO_REPORT: &str = "this backup was saved by a recovery, and only its report says how much is certain; put the report next to it, as FILE.report";
+const UNTIED: &str = "the backup has no cluster ID, and may be from another cluster than the other survivors; make sure that it belongs to this cluster";
+const NO_REPORT: &str = "this backup was saved by a recovery, and its report is needed to tell which writes are certain; put the report next to it, as FILE.report";
 
 /// The explanations that the report gives if the replayed commands may have had different outcomes
 /// in the old cluster.
 const INFERRED: &str = "the archive lacks the latest sessions, storage quota and lease owners, so a retried or refused \
  write may have been applied, and the last writes may never have been acknowledged";
-const UNLINKED: &str =
-    "nothing shows that these votes continue the base rather than a second history after a rollback";
-const NO_OWNERS: &str = "the base lacks the lease owners, on which these writes depend";
+const UNLINKED: &str = "these votes can't be proven to follow the base state, and may be from a conflicting history after a rollback";
+const NO_OWNERS: &str =
+    "the outcome of these writes depends on which user owns each lease, which the base state doesn't record";
 
 /// The reason why a candidate base can't be used.
 type Unusable = Box<dyn std::error::Error + Send + Sync>;
@@ -81,7 +81,7 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
         matches!(state.source, Source::Snapshot(..)) && !state.is_identified && !is_alone
     };
     for Candidate { name, .. } in Vec::from_iter(survivors.states.extract_if(.., has_no_slot)) {
-        survivors.skip(&name, "it was written by etcd or an earlier release, and has no slot to continue from; to use it, pass it as the only survivor");
+        survivors.skip(&name, "this snapshot is from etcd or an earlier release, and records no log position, so it can't be combined with other survivors; to use it, pass it as the only survivor");
     }
 
     let cluster = survivors.check_cluster()?;
@@ -133,7 +133,7 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
 
         let findings = &mut rebuilt.findings;
         for state in states.iter().filter(|state| state.slot > findings.last.slot) {
-            let why = "it reaches further than the result, but less of it is certain; to use it, pass it as the only survivor";
+            let why = "this survivor has later writes than the recovered state, but fewer that are certain; to use it, pass it as the only survivor";
             if certain_only {
                 survivors.skip(&state.name, why);
             } else {
@@ -357,12 +357,12 @@ impl Plan<'_> {
     ) -> Result<Result<Rebuilt, Unusable>, RecoveryError> {
         if !self.base.is_identified && self.is_foreign(&machine) {
             return Ok(Err(
-                "it doesn't fit the acceptors' votes, so it belongs to another cluster, or the acceptors were rolled back"
+                "this state conflicts with the acceptors' votes, so it belongs to another cluster, or the acceptors were rolled back"
                     .into(),
             ));
         }
         if !self.base.is_identified && self.is_older(&machine) {
-            let why = "it has a later slot than another survivor, but an earlier time, so it belongs to another cluster, or a clock was wrong";
+            let why = "this state has a later slot than another survivor, but an earlier time, so it belongs to another cluster, or a clock was wrong";
             return Ok(Err(why.into()));
         }
 
@@ -376,8 +376,7 @@ impl Plan<'_> {
         };
         let is_certain = is_tied && self.base.certain_slot() >= machine.applied();
         if self.certain_only && !is_certain {
-            let why =
-                "it has uncertain writes; with --certain-only, pass the survivors that it was made from";
+            let why = "this backup contains uncertain writes; to use --certain-only, pass the survivors from which the backup was made";
             return Ok(Err(doubt.unwrap_or(why).into()));
         }
         if !is_tied && others.iter().any(|other| other.is_identified) {

@@ -140,7 +140,7 @@ impl RestoredMember {
     fn read_files(member: &Path, wal: &Path) -> Result<RestoredMember> {
         ensure!(
             !member.join("member").exists(),
-            "it contains a nested `member` directory, which should have replaced it"
+            "found `member/member`; the restored `member` directory was probably moved into the old one instead of replacing it"
         );
         let database = member.join("snap/db");
         let file = fs::metadata(&database).context("snap/db")?;

@@ -69,9 +69,9 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// because `synod status` must be able to connect when there is no quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(300);
 
-const HAS_NO_KEY: &str =
-    "the client has no key of a current member, and no client port admits it without a certificate";
-const NEEDS_LOGIN: &str = "the client has no key of a current member, and authentication is enabled";
+const HAS_NO_KEY: &str = "the client has no operator key from a current member, and no client port accepts clients without a certificate";
+const NEEDS_LOGIN: &str =
+    "the client has no operator key from a current member, and authentication is enabled";
 const UNCONFIRMED: &str =
     "the client's key belongs to an unknown member, or that member did not confirm the key at its peer URL";
 

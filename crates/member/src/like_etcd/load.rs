@@ -201,7 +201,7 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
             first_slot = %rescue.last_slot().next(),
             last_slot = %old.record.served,
             hint = "if another member's data directory has survived, stop this member and use --force-new-cluster there",
-            "--force-new-cluster leaves a gap: writes that this member served before they reached its disk are missing"
+            "--force-new-cluster leaves a gap in the data: some writes that clients have already seen never reached this member's disk, and are missing"
         );
     }
 

@@ -310,7 +310,7 @@ async fn check_history(
         holder = name(holder),
         fetcher = name(fetcher),
         hint = "try again later",
-        "refused to remove a member, because another member is still fetching history that only this one has"
+        "refused to remove a member, because another member is still fetching history that only the member to be removed has"
     );
 
     // Return etcd's generic error, after which cluster managers retry. etcd's Go client recognizes

@@ -173,7 +173,7 @@ async fn s12_below_cluster_version_3_votes_are_certain_only_if_something_links_t
     let mut other_call = Log(fork.0.clone());
     other_call.0[1] = fork.0[2].clone();
     scene(&other_call, 2)
-        .says(&["everything up to revision 2 ", "nothing shows that", "perhaps writes after"])
+        .says(&["everything up to revision 2 ", "these votes can't be proven", "perhaps writes after"])
         .await;
 }
 
@@ -190,7 +190,7 @@ async fn s12_the_opening_of_a_session_links_votes_with_the_state_only_at_its_own
     let scene =
         |nonce| Scene::new().learner(&opening_in_slot_2(2), 2).quorum(&opening_in_slot_2(nonce), 2, 3);
     scene(2).says(&["everything up to revision 2 "]).await;
-    scene(1).says(&["everything up to revision 1 ", "nothing shows that"]).await;
+    scene(1).says(&["everything up to revision 1 ", "these votes can't be proven"]).await;
 }
 
 #[tokio::test]
@@ -214,14 +214,18 @@ async fn a_backup_that_names_its_cluster_is_used_only_for_that() {
 async fn a_backup_that_names_no_cluster_neither_wins_nor_is_certain_unless_a_vote_ties_it() {
     let [own, other] = [1, 2].map(|nonce| log_at(BatchVersion::V2, nonce, &PUTS));
     let with = |scene: Scene| scene.backup(&other, 3, None);
-    with(Scene::new().learner(&own, 2)).says(&["nothing ties it to them"]).await;
-    with(Scene::new().acceptor(&own, 1, 2)).says(&["nothing ties it to them"]).await;
+    with(Scene::new().learner(&own, 2))
+        .says(&["no cluster ID, and may be from another cluster; nothing"])
+        .await;
+    with(Scene::new().acceptor(&own, 1, 2))
+        .says(&["no cluster ID, and may be from another cluster; nothing"])
+        .await;
     with(Scene::new().learner(&own, 3)).says(&["base       l1"]).await;
     with(Scene::new().quorum(&own, 4, 4))
         .says(&["certain    nothing: the backup", "perhaps writes after"])
         .await;
     with(Scene::new().quorum(&own, 4, 4))
-        .says_with(true, &["no survivor has the keys", "nothing ties it"])
+        .says_with(true, &["no survivor has the keys", "may be from another cluster than"])
         .await;
     with(Scene::new().backup(&own, 2, None)).says(&["certain    nothing: the backup"]).await;
     with(Scene::new()).says(&["Make sure that it is the right one", "everything up to revision 3 "]).await;
@@ -234,7 +238,7 @@ async fn a_backup_that_contradicts_the_votes_or_their_times_is_not_used() {
     let scene = || Scene::new().backup(&old, 3, None);
     scene().acceptor(&restored, 1, 1).says(&["an earlier time", "base       the first slot"]).await;
     scene().learner(&restored, 1).says(&["an earlier time", "base       l2"]).await;
-    scene().acceptor(&restored, 2, 3).says(&["doesn't fit the acceptors' votes"]).await;
+    scene().acceptor(&restored, 2, 3).says(&["conflicts with the acceptors' votes"]).await;
 }
 
 #[tokio::test]
@@ -275,7 +279,7 @@ async fn a_saved_recovery_is_only_as_certain_as_its_report_says() {
     fs::remove_file(&report).unwrap();
     saved().says(&unknown).await;
     saved().says_with(true, &["no survivor has the keys", "FILE.report"]).await;
-    saved().learner(&own, 1).says(&["are newer", "it reaches further", "add --without"]).await;
+    saved().learner(&own, 1).says(&["are newer", "has later writes than", "add --without"]).await;
 }
 
 #[tokio::test]

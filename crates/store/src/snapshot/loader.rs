@@ -342,7 +342,10 @@ impl<S: Storage> SnapshotLoader<S> {
         }
 
         let ApplyState { applied, revision, restoring, .. } = header.apply_state;
-        self.check(applied >= ours.applied, "changes that end before the state to which they apply")?;
+        self.check(
+            applied >= ours.applied,
+            "an incremental snapshot that is older than the state to which it applies",
+        )?;
         self.check(
             restoring.is_none() || revision.0 == 0,
             "an unfinished restore in a state that already has writes",
@@ -374,10 +377,13 @@ impl<S: Storage> SnapshotLoader<S> {
     /// is invalid if no cluster version came before it.
     fn extend_header(&mut self, extend: impl FnOnce(&mut ApplyState)) -> Result<(), SnapshotError> {
         let Stage::Sessions(header, _) = &mut self.stage else {
-            return self.check(false, "a time or a restore in the wrong place");
+            return self.check(false, "a timestamp, compaction or restore record in the wrong place");
         };
         extend(&mut header.apply_state);
-        self.check(self.apply_state().version.is_some(), "a time or a restore without a cluster version")
+        self.check(
+            self.apply_state().version.is_some(),
+            "a timestamp, compaction or restore record without a cluster version",
+        )
     }
 
     /// Decodes a field that was split over several items, after its last part has arrived.
@@ -414,7 +420,7 @@ impl<S: Storage> SnapshotLoader<S> {
     /// because a state that was recovered from an archive may have none.
     fn raised_limit(&mut self, value_bytes: u64) -> Result<(), SnapshotError> {
         let Stage::Sessions(header, _) = &mut self.stage else {
-            return self.check(false, "a raised limit in the wrong place");
+            return self.check(false, "a value size limit in the wrong place");
         };
         header.apply_state.raised_value_bytes = value_bytes;
         self.check(value_bytes <= MAX_VALUE_BYTES, "a value size limit that this release doesn't support")
@@ -422,7 +428,10 @@ impl<S: Storage> SnapshotLoader<S> {
 
     fn extend_origin(&mut self, extend: impl FnOnce(&mut SnapshotOrigin)) -> Result<(), SnapshotError> {
         extend(&mut self.origin);
-        self.check(matches!(self.stage, Stage::Sessions(..)), "an origin in the wrong place")
+        self.check(
+            matches!(self.stage, Stage::Sessions(..)),
+            "a record of the snapshot's origin in the wrong place",
+        )
     }
 
     fn session_in_order(&mut self, id: SessionId) -> Result<(), SnapshotError> {
@@ -509,7 +518,7 @@ impl<S: Storage> SnapshotLoader<S> {
 
     fn end(&mut self, items: u64, digest: u64) -> Result<(), SnapshotError> {
         let (Stage::Sessions(header, _) | Stage::Keys(header)) = self.stage else {
-            return self.check(false, "an end in the wrong place");
+            return self.check(false, "an end marker in the wrong place");
         };
         self.check(items == self.items, "an end marker with the wrong item count")?;
         self.check_digest(digest)?;

@@ -62,7 +62,7 @@ fn impossible_items_are_refused_even_with_a_right_digest() {
             items(encoder)
         }
     };
-    refused("an end in the wrong place", |_| true);
+    refused("an end marker in the wrong place", |_| true);
     refused("a key in the wrong place", |encoder| encoder.key(b"k", record(2, b"")));
     refused("a second header", items(|encoder| encoder.header(&header())));
     refused("number of sessions doesn't", items(|encoder| encoder.key(b"k", record(2, b"v"))));
