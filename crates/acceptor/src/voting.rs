@@ -192,7 +192,7 @@ impl Voting {
 
         let from = ballot.proposer;
         if slot <= held {
-            error!(%ballot, %slot, %from, "S12: refused another value for a chosen slot: other acceptors were rolled back");
+            error!(%ballot, %slot, %from, "S12: refused another value for a chosen slot: other acceptors' disks were rolled back");
         } else {
             error!(%ballot, %slot, %from, "S1: refused a second value for a slot voted on at this ballot");
         }

@@ -49,7 +49,7 @@ pub fn certificate(history: &History) -> Result<Stats, Rejected> {
 /// slot 2, and so on.
 fn positions(history: &History) -> Result<Vec<Option<u64>>, Rejected> {
     let position = |operation: &Operation| match (operation.is_ok(), operation.slot()) {
-        (true, None) => Err(order_violation(&[operation], "it was answered without a slot")),
+        (true, None) => Err(order_violation(&[operation], "the reply has no slot number")),
         (true, Some(slot)) if operation.call != Call::Get => Ok(Some(slot.saturating_mul(2))),
         (true, Some(slot)) => Ok(Some(slot.saturating_mul(2).saturating_add(1))),
         (false, _) => Ok(None),
@@ -82,7 +82,10 @@ fn check_real_time(history: &History, positions: &[Option<u64>]) -> Result<Vec<u
         let late = positions[number].is_some_and(|own| own < position);
         if late {
             let pair = [&operations[before], &operations[number]];
-            return Err(order_violation(&pair, "it comes before a call that was answered before it began"));
+            return Err(order_violation(
+                &pair,
+                "its slot orders it before a call that had already returned when it began",
+            ));
         }
     }
     Ok(min_positions)

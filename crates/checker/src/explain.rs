@@ -98,9 +98,9 @@ fn why<'a>(
         {
             let (second, first) =
                 (operations[second.number].describe_call(), operations[first.number].describe_call());
-            format!("{second} {comes_before}, {first} before that, and nothing put it again")
+            format!("{second} {comes_before}, {first} before that, and no later put wrote that value")
         }
-        _ => "no order of these calls explains it".to_string(),
+        _ => "no order of these calls explains that reply".to_string(),
     }
 }
 
@@ -114,7 +114,7 @@ fn why_no_writer<'a>(operation: &Operation, key_calls: impl Iterator<Item = &'a 
         reasons.push(format!("{} {why}", write.describe_call()));
     }
     match reasons.as_slice() {
-        [] => "no call ever had that effect".to_string(),
+        [] => "no write in the history could cause that reply".to_string(),
         minimal if minimal.len() <= MAX_WRITERS => minimal.join(" and "),
         many => format!("all {} writes that could explain it definitely failed or came later", many.len()),
     }

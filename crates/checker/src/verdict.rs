@@ -49,7 +49,7 @@ pub struct Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let check = match self.check {
-            Check::Certificate => "not explained by its slots",
+            Check::Certificate => "inconsistent with the slot order of its calls",
             Check::Search => "not linearizable",
         };
         write!(f, "key {:?} is {check}: {}", self.key, self.impossible)?;

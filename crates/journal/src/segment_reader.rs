@@ -48,7 +48,11 @@ impl<F: DiskFile> Segment<F> {
             return Err(Error::damaged(&name, 0, "the checksum of the segment header does not match"));
         }
         if head.segment != segment {
-            return Err(Error::damaged(&name, 0, format!("the file holds segment {:016x}", head.segment)));
+            return Err(Error::damaged(
+                &name,
+                0,
+                format!("the header is for another segment, {:016x}", head.segment),
+            ));
         }
         if !head.is_consistent() {
             return Err(Error::damaged(
@@ -233,7 +237,7 @@ pub(crate) fn entries<F: DiskFile>(
                 HEADER_BYTES as u64 + payload_bytes
             }
             Entry::Seal { through: number, .. } | Entry::Batch { number, .. } => {
-                let what = format!("batch {expected} should be here, but an entry of batch {number} is");
+                let what = format!("expected batch {expected}, but found an entry of batch {number}");
                 return Err(Error::damaged(name, end.offset, what));
             }
         };

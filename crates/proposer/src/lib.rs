@@ -234,7 +234,7 @@ impl Proposer {
             }
             Phase1Step::AskMore(after) => phase1.send_prepare(from, after, effects),
             Phase1Step::Gap(after) => {
-                ignore_stale(from, "a chunk that follows a lost one");
+                ignore_stale(from, "part of a promise whose previous part was lost");
                 phase1.send_prepare(from, after, effects);
             }
             // The promise has named other rosters, whose acceptors must promise too (M5).
@@ -473,7 +473,9 @@ impl Proposer {
             Phase::Leading(leader) => {
                 leader.healing.on_fetched(from, fetched);
             }
-            Phase::PreVote(_) | Phase::Preparing(_) => ignore_stale(from, "values for an earlier leadership"),
+            Phase::PreVote(_) | Phase::Preparing(_) => {
+                ignore_stale(from, "values that this proposer requested while it was the leader")
+            }
         }
     }
 

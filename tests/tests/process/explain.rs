@@ -67,7 +67,7 @@ async fn a_handover_is_traced_from_the_request_through_the_acceptor_to_the_succe
     let output = synod(&daemons.file, &["explain", "--control"], b"").await;
     let text = String::from_utf8(output.stdout).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
     for line in [
-        format!("{leader} from client handover: an operator asks for one"),
+        format!("{leader} from client handover: requested by an operator"),
         format!("{leader} to a1 handover: the leader offers the lead"),
         format!("a1 to {successor} handover: the leader offers the lead"),
         format!("{successor} from a1 handover: the successor may take over"),

@@ -40,7 +40,9 @@ pub enum ForeignJournal {
     #[error("a journal record can't be decoded by this release: {0}")]
     Record(#[from] WireError),
     /// The head of a segment lacks something that the records before it say.
-    #[error("a journal segment's header is older than the records before it, so {0} has to be replaced")]
+    #[error(
+        "the journal is inconsistent (a segment header lacks earlier changes), so {0} has to be replaced"
+    )]
     HeadBehind(AcceptorId),
 }
 

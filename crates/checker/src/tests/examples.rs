@@ -281,13 +281,13 @@ const SENTENCES: &[(&str, Check, usize, &str)] = &[
         "stale read",
         Check::Search,
         3,
-        r#"get by c3 [50..60] found b"X", but put b"Y" by c2 [30..40] ended before it began, put b"X" by c1 [10..20] before that, and nothing put it again"#,
+        r#"get by c3 [50..60] found b"X", but put b"Y" by c2 [30..40] ended before it began, put b"X" by c1 [10..20] before that, and no later put wrote that value"#,
     ),
     (
         "stale read",
         Check::Certificate,
         2,
-        r#"get by c3 [50..60] found b"X", but it comes before a call that was answered before it began"#,
+        r#"get by c3 [50..60] found b"X", but its slot orders it before a call that had already returned when it began"#,
     ),
     (
         "lost write",
@@ -311,7 +311,7 @@ const SENTENCES: &[(&str, Check, usize, &str)] = &[
         "unknown was seen, then unseen",
         Check::Search,
         4,
-        r#"get by c3 [70..80] found b"X", but get by c3 [50..60] ended before it began, put b"X" by c1 [10..20] before that, and nothing put it again"#,
+        r#"get by c3 [70..80] found b"X", but get by c3 [50..60] ended before it began, put b"X" by c1 [10..20] before that, and no later put wrote that value"#,
     ),
     (
         "a delete came undone",

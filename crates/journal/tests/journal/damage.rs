@@ -60,7 +60,10 @@ fn a_swapped_or_copied_segment_is_refused() {
             damaged.set_content(to, &journal.disk.content(from));
             let error = read(&damaged, &journal.options).unwrap_err().to_string();
             let number = from.strip_prefix("segment-").unwrap();
-            assert!(error.contains(&format!("{to} at offset 0: the file holds segment {number}")), "{error}");
+            assert!(
+                error.contains(&format!("{to} at offset 0: the header is for another segment, {number}")),
+                "{error}"
+            );
         }
     }
 }

@@ -469,7 +469,10 @@ impl Network {
                 return self.fail(now, to, connection, DialError::Ordinary(why));
             }
             (Verdict::Member | Verdict::Waiting, _) if self.is_replaced_acceptor(to, &address, identity) => {
-                format!("{to} was replaced, and its address differs from the one in the cluster file")
+                format!(
+                    "the acceptor at {address} is the old {to}, which was replaced; stop it, and put the new \
+                     address of {to} in the cluster file"
+                )
             }
             (Verdict::Member | Verdict::Foreign(_), Some(theirs)) => {
                 return self.open_link(now, to, connection, theirs);

@@ -28,7 +28,9 @@ pub enum Refusal {
     #[error("the session has expired or was closed")]
     NoSession,
     /// The sequence is below the lowest unacknowledged one, or too far above it.
-    #[error("the request's sequence number is outside its session's window")]
+    #[error(
+        "the request's sequence number was already acknowledged, or is too far ahead of the session's oldest unacknowledged request"
+    )]
     OutsideWindow,
     /// A read or an ordinary write while the cluster is [loading](crate::Stage).
     #[error(

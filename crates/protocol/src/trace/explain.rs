@@ -74,7 +74,7 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         ),
         MessageSummary::Follows { ballot, held } => Explanation::new(
             format!("{from} tells {to} that it follows {ballot}; it holds {}.", up_to(held, "")),
-            "A leader that no quorum answers steps down.",
+            "A leader steps down if it gets no replies from a quorum.",
         ),
         MessageSummary::Chosen { ballot: _, slots } => Explanation::new(
             format!("{from} tells {to} that {} {} chosen.", named(slots), is_or_are(slots)),
@@ -82,7 +82,7 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         ),
         MessageSummary::Probe => Explanation::new(
             format!("{from} asks {to} whether the leader is silent."),
-            "It begins Phase 1 only if a quorum says so.",
+            "A proposer begins Phase 1 only if a quorum reports that the leader is silent.",
         ),
         MessageSummary::ProbeReply { promised, silent: true } => Explanation::new(
             match promised.is_none() {
@@ -108,11 +108,11 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
                 true => format!("{from} asks {to} for everything from slot {first} on."),
                 false => format!("{from} asks {to} for {}.", slots_in_words(SlotRange { first, last })),
             },
-            "It missed them, and can't go on without them.",
+            "The sender missed these slots, and needs their values to continue.",
         ),
         MessageSummary::Fetched { slots: Some(slots) } => Explanation::new(
             format!("{from} gives {to} {}.", named(slots)),
-            "They are chosen, so it doesn't matter who sends them.",
+            "These values are already chosen, so any process that has them can send them.",
         ),
         MessageSummary::Fetched { slots: None } => Explanation::new(
             format!("{from} doesn't have the slots that {to} asked for."),
@@ -126,20 +126,22 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         ),
         MessageSummary::Settle { slot } => Explanation::new(
             format!("{from} asks {to} to get a value chosen for slot {slot}."),
-            "A reader waits for it, and nobody knows whether it is chosen.",
+            "A read is waiting for this slot, which isn't known to be chosen yet.",
         ),
         MessageSummary::Full { ballot: _ } => Explanation::new(
             format!("{from} tells {to} that its disk is full."),
-            "It accepts no new proposal until there is free space. A quorum can do without it.",
+            "This acceptor can't vote until it has free space. The others may still form a quorum.",
         ),
         MessageSummary::Propose | MessageSummary::Forward => explain_commands(from, to, values),
         MessageSummary::Refused { reason } => explain_refusal(from, to, reason),
-        MessageSummary::Attach { .. } => {
-            Explanation::new(format!("{from} asks {to} for its answers."), "Any learner can send them.")
-        }
-        MessageSummary::Attached => {
-            Explanation::new(format!("{from} will send {to} its answers."), "It has heard of its session.")
-        }
+        MessageSummary::Attach { .. } => Explanation::new(
+            format!("{from} asks {to} to send it the replies to its requests."),
+            "Any learner can send a client its replies.",
+        ),
+        MessageSummary::Attached => Explanation::new(
+            format!("{from} will send {to} the replies to its requests."),
+            "The learner knows the client's session.",
+        ),
         MessageSummary::Opened => Explanation::new(
             format!("{from} tells {to} that its session is open."),
             "Each request in a session is numbered, so a retry is applied only once.",
@@ -170,8 +172,8 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
             "A large range comes in pages, all of them at one revision.",
         ),
         MessageSummary::Watch => Explanation::new(
-            format!("{from} waits to hear from {to} of the next changes."),
-            "Any learner can send them, in their order.",
+            format!("{from} asks {to} for the next changes to the watched keys."),
+            "Any learner can send the changes, in revision order.",
         ),
         MessageSummary::Seen => Explanation::new(
             format!("{from} sends {to} the result."),
@@ -192,19 +194,19 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
             "Both must have applied the same values.",
         ),
         MessageSummary::Rosters { number, ballot: Some(ballot) } => Explanation::new(
-            format!("{from} asks {to} to accept roster {number} in proposal {ballot}."),
-            "The acceptors choose their successors like a value. Until a quorum accepts, nothing changes.",
+            format!("{from} asks {to} to accept membership {number} in proposal {ballot}."),
+            "A new membership is chosen like a value. Nothing changes until a quorum accepts it.",
         ),
         MessageSummary::Rosters { number, ballot: None } => Explanation::new(
-            format!("{from} tells {to} that roster {number} is in effect."),
-            "A quorum has accepted them. That is final.",
+            format!("{from} tells {to} that membership {number} is in effect."),
+            "A quorum has accepted the new membership. That is final.",
         ),
         MessageSummary::Reached { .. } => Explanation::new(
             format!("{from} reports the position of each acceptor's disk to {to}."),
             WHY_DISK_POSITIONS,
         ),
         MessageSummary::Change { number } => Explanation::new(
-            format!("{from} asks {to} for a reconfiguration to roster {number}."),
+            format!("{from} asks {to} to change to membership {number}."),
             WHY_RECONFIGURATION,
         ),
         MessageSummary::Changes => Explanation::new(
@@ -231,7 +233,7 @@ fn explain_commands(from: NodeId, to: NodeId, values: &str) -> Explanation {
     let values = if values.is_empty() { "its commands" } else { values };
     Explanation::new(
         format!("{from} asks {to} to get {values} chosen."),
-        "Only a proposer that leads can help; others say who leads.",
+        "Only the leader proposes values. Other proposers redirect to the leader.",
     )
 }
 
@@ -239,14 +241,14 @@ fn explain_refusal(from: NodeId, to: NodeId, reason: ProposeRefusal) -> Explanat
     match reason {
         ProposeRefusal::Busy { retry_ms } => Explanation::new(
             format!("{from} is busy, and tells {to} to try again in {retry_ms} ms."),
-            "It has more to do than it can finish soon.",
+            "An overloaded leader refuses new requests instead of queueing them.",
         ),
         ProposeRefusal::NotLeader { leader: Some(leader) } => Explanation::new(
             format!("{from} redirects {to} to {leader}."),
-            format!("{leader} leads, as far as it knows."),
+            format!("As far as {from} knows, {leader} is the leader."),
         ),
         ProposeRefusal::NotLeader { leader: None } => Explanation::new(
-            format!("{from} can't help {to}."),
+            format!("{from} refuses the request from {to}."),
             "It isn't the leader, and doesn't know which proposer is.",
         ),
         ProposeRefusal::Malformed => Explanation::new(

@@ -61,7 +61,7 @@ pub enum Ground {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
     /// The answers so far aren't enough for a verdict.
-    #[error("too few members have answered")]
+    #[error("too few members have answered to identify the cluster")]
     TooFewAnswers,
     /// The best cluster that answered has only a minority of the configured addresses, and these
     /// other addresses are silent. The intended cluster may be at the silent addresses, and only be
