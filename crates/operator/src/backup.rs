@@ -389,7 +389,9 @@ impl<R: FnMut(&str)> Download<R> {
     fn describe(&self, replies: &Rejected<SnapshotTransfer>) -> String {
         let each = replies.iter().map(|(learner, reply)| match (reply, self.source.obstacle(*learner)) {
             (_, Some(obstacle)) => format!("{learner}: {obstacle}"),
-            (Ok(ChunkReply::NoSnapshot(Slot::ZERO)), None) => format!("{learner} has not applied any log entries yet"),
+            (Ok(ChunkReply::NoSnapshot(Slot::ZERO)), None) => {
+                format!("{learner} has not applied any log entries yet")
+            }
             (Ok(ChunkReply::NoSnapshot(applied)), None) if *applied < self.min_slot => {
                 describe_lag(*learner, *applied, self.min_slot)
             }

@@ -130,7 +130,10 @@ impl HostReplacement {
                 return Err(self.unknown(&rosters.now));
             }
 
-            report(&format!("the old host {} has no members, and the new host {} is already in the cluster", self.old, self.new));
+            report(&format!(
+                "the old host {} has no members, and the new host {} is already in the cluster",
+                self.old, self.new
+            ));
         }
 
         refuse_running_roles(&file.with_rosters(&rosters.in_force(), None), &roles).await?;

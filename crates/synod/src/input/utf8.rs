@@ -81,7 +81,9 @@ pub(crate) fn check_quotes(typed: &str, quotes: &[char]) -> Result<(), Usage> {
         && !quoted.starts_with("'\"")
     {
         let advice = r#"write it like "{\"a\":1}""#;
-        return Err(Usage(format!("a word looks like JSON, but its quotes would be removed when the line is parsed\nhint: {advice}")));
+        return Err(Usage(format!(
+            "a word looks like JSON, but its quotes would be removed when the line is parsed\nhint: {advice}"
+        )));
     }
     Ok(())
 }

@@ -201,7 +201,9 @@ fn comparison(word: &[u8]) -> anyhow::Result<Comparison> {
 }
 
 fn action(words: &[String]) -> anyhow::Result<Action<Bytes>> {
-    let [what, key, rest @ ..] = words else { bail!("expected an operation and a key after `then` or `else`") };
+    let [what, key, rest @ ..] = words else {
+        bail!("expected an operation and a key after `then` or `else`")
+    };
     let one = || text::unescape(key).map(KeyRange::one);
     Ok(match (&what[..], rest) {
         ("put", [value]) => Action::put(text::unescape(key)?, text::unescape(value)?),
