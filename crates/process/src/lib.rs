@@ -304,14 +304,22 @@ impl<R: Role> Process<R> {
                 .or(network.on_rosters_changed(now, self.role.rosters(), self.role.others()).map(Box::new));
         }
 
+        if let Some(from) = synced_from {
+            let took = now.saturating_sub(from);
+            network.on_sync(now, took);
+            self.idle_at = now + network.idle_delay();
+
+            // An acceptor reads nothing while it syncs. If that time counted, a slow sync would
+            // make it report a silent leader whose heartbeats are waiting to be read (I27).
+            if !network.slow_sync().is_zero() {
+                self.timers.postpone(took);
+            }
+        }
+
         for command in released.timers {
             let is_routine = matches!(command, TimerCommand::Set(timer, _) if self.role.is_routine(timer));
             let grid = if is_routine { self.grid } else { None };
             self.timers.apply(command, |delay| deadline(now, delay, grid, network.random()));
-        }
-        if let Some(from) = synced_from {
-            network.on_sync(now, now.saturating_sub(from));
-            self.idle_at = now + network.idle_delay();
         }
 
         if let Some(version) = self.role.cluster_version().filter(|it| Some(*it) > network.cluster_version())

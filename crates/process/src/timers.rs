@@ -36,6 +36,11 @@ impl<T: Copy + Ord> Timers<T> {
         }
     }
 
+    /// Moves all deadlines later by `delay`.
+    pub(crate) fn postpone(&mut self, delay: Duration) {
+        self.deadlines.values_mut().for_each(|deadline| *deadline += delay);
+    }
+
     /// The timers that are set, each with its deadline.
     pub fn all(&self) -> impl Iterator<Item = (Duration, T)> {
         self.deadlines.iter().map(|(timer, deadline)| (*deadline, *timer))
