@@ -171,6 +171,9 @@ async fn check_bindable(address: &str) -> Result<(), String> {
         // An address without a host stands for all interfaces.
         _ if address.starts_with(':') => Ok(()),
         [] => Err(format!("its listen address {address} doesn't resolve")),
+        _ if synod_link::has_stopped_resolving(address) => {
+            Err(format!("its listen address {address} no longer resolves"))
+        }
         sockets if sockets.iter().any(is_bindable) => Ok(()),
         _ => Err(format!("its listen address {address} doesn't belong to this host")),
     }

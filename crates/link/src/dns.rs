@@ -27,6 +27,8 @@ struct CacheEntry {
     waiting: Vec<oneshot::Sender<Result<(), String>>>,
     /// The number of attempts to connect so far. It selects the address that is tried first.
     attempts: usize,
+    /// The number of lookups that have failed since the last successful one.
+    failures: u32,
 }
 
 fn cache() -> MutexGuard<'static, BTreeMap<String, CacheEntry>> {
@@ -62,6 +64,13 @@ pub async fn lookup_failure(address: &str, limit: Duration) -> Option<String> {
         Ok(found) => found.err().map(|error| error.to_string()),
         Err(_) => Some("the name server doesn't answer".into()),
     }
+}
+
+/// Whether lookups of `host:port` keep failing. This process still uses the last answer, but a
+/// restarted one would have none. A single failure doesn't count, because a packet may get lost.
+#[must_use]
+pub fn has_stopped_resolving(address: &str) -> bool {
+    cache().get(address).is_some_and(|entry| entry.failures >= 2)
 }
 
 async fn resolve_with(
@@ -103,6 +112,7 @@ fn store_answer(address: &str, answer: io::Result<Vec<SocketAddr>>) {
         Ok(addresses) if addresses.is_empty() => Err("the name has no address".into()),
         answer => answer.map(|addresses| entry.addresses = addresses).map_err(|error| error.to_string()),
     };
+    entry.failures = if result.is_ok() { 0 } else { entry.failures.saturating_add(1) };
     entry.waiting.drain(..).for_each(|sender| drop(sender.send(result.clone())));
 }
 
@@ -162,6 +172,16 @@ mod tests {
         answer.send(vec![new]).unwrap();
         let moved = async { while resolve_with("silent:7", fails).await.unwrap() != [new] {} };
         timeout(Duration::from_secs(60), moved).await.expect("a late answer counts");
+    }
+
+    #[test]
+    fn a_name_has_stopped_resolving_only_after_repeated_failures() {
+        let found = || Ok(vec![SocketAddr::from(([127, 0, 0, 1], 7))]);
+        let fails = || Err(io::Error::other("no such name"));
+        for (answer, has_stopped) in [(found(), false), (fails(), false), (fails(), true), (found(), false)] {
+            store_answer("removed:7", answer);
+            assert_eq!(has_stopped_resolving("removed:7"), has_stopped);
+        }
     }
 
     #[tokio::test]

@@ -39,7 +39,7 @@ pub use discovery::Scope;
 pub use discovery::{dial, dial_member, discover_members, locate_members};
 pub use dns::connect;
 #[doc(hidden)]
-pub use dns::lookup_failure;
+pub use dns::{has_stopped_resolving, lookup_failure};
 pub use error::LinkError;
 #[doc(hidden)]
 pub use evidence::Evidence;

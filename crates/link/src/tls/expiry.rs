@@ -118,6 +118,11 @@ impl Expiry {
             return;
         }
 
+        // The repeated startup checks log nothing, so they must not use up the day's warning.
+        if !tracing::enabled!(tracing::Level::WARN) {
+            return;
+        }
+
         let is_news = LOGGED.lock().unwrap_or_else(PoisonError::into_inner).insert((self.clone(), days));
         if is_news {
             let when = days.map_or("has expired".into(), |days| {

@@ -83,7 +83,8 @@ impl Source {
             Ok(newer) => all.extend(newer.map(|loaded| (self.clone(), loaded))),
             Err(error) => {
                 let Some(known) = all.get_mut(self) else { return Err(error) };
-                if known.logged_error != error.why {
+                // The repeated startup checks log nothing, so they must not use up the warning.
+                if known.logged_error != error.why && tracing::enabled!(tracing::Level::WARN) {
                     warn!(%error, "can't reload the TLS files; keeping the current certificate");
                     known.logged_error = error.why;
                 }
