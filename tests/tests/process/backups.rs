@@ -175,10 +175,10 @@ async fn i10_a_backup_under_load_is_one_state_and_a_new_cluster_gets_all_of_it()
     let damaged = flipped(&file, before.len() / 2);
     let cut = file.with_extension("cut");
     std::fs::write(&cut, &before[..before.len() - 17]).unwrap();
-    for (file, what) in [(&damaged, "damaged"), (&cut, "is cut")] {
+    for (file, what) in [(&damaged, "is corrupt at byte offset"), (&cut, "is truncated after")] {
         let file = file.to_str().unwrap();
         let said = ended(&command("synod").args(["verify-backup", file]).output().unwrap(), 1);
-        assert!(said.contains(what) && said.contains("bytes"), "{said}");
+        assert!(said.contains(what) && said.contains(" byte"), "{said}");
         let said = ended(&synod(&target, &["restore", file]).await, 1);
         assert!(said.contains(what) && said.contains("nothing was sent"), "{said}");
     }

@@ -224,7 +224,7 @@ fn in_a_clone_commands_find_the_supervisor_only_while_it_runs() {
         printf '#!/bin/sh\nexit 1' >bin/cargo
         (cd deploy; ../scripts/supervisor.sh kill a1) | grep '4 of 5 acceptors'
         kill $!; wait $!
-        synod get greeting 2>&1 | grep 'which cluster'
+        synod get greeting 2>&1 | grep 'no cluster was specified'
         scripts/supervisor.sh chaos 2>&1 | grep 'many minutes.*--quick'
     ```"#;
     run("readme-clone", page);

@@ -209,7 +209,8 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     let mixed = synod(&daemons, &format!("{mixed} --without new.backup"), 0).await;
     says(&mixed, &["new.backup: left out", "base       the backup early.backup"]);
     fs::remove_file(daemons.folder.join("rescue.backup.report")).unwrap();
-    says(&synod(&daemons, "admin recover rescue.backup", 1).await, &["certain    nothing: a recovery"]);
+    let unreported = synod(&daemons, "admin recover rescue.backup", 1).await;
+    says(&unreported, &["certain    nothing: this backup was saved by a recovery"]);
 
     // A damaged newest base gives way to the one before, and damaged changes end the archive.
     let with =
@@ -308,5 +309,5 @@ async fn s12_one_lost_vote_is_noticed_after_all_have_restarted_and_an_empty_disk
     synod::membership::reconfigure(&daemons.cluster, &edit, Duration::from_secs(1), |_| {})
         .await
         .unwrap_err();
-    says(&synod(&daemons, "status", 3).await, &["no quorum", "a1 isn't open", "not the one recorded"]);
+    says(&synod(&daemons, "status", 3).await, &["no quorum", "a1 hasn't joined", "not the one recorded"]);
 }

@@ -242,7 +242,7 @@ async fn a_small_demo_passes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_short_soak_passes_and_one_with_bounds_too_small_fails() {
-    for (bound, verdict, code) in [("2048", "verdict: PASS", 0), ("1", "verdict: FAIL: a1 took", 1)] {
+    for (bound, verdict, code) in [("2048", "verdict: PASS", 0), ("1", "verdict: FAIL: a1 used", 1)] {
         let daemons = Daemons::prepare("supervisor-soak", (5, 3, 3), "");
         let seed = daemons.seed.to_string();
         let arguments = [

@@ -14,7 +14,7 @@ use crate::release::unpacked;
 const CHECKS: &str = r#"
 [ "$(synod get greeting)" = 'hello from two hosts' ]
 [ "$(synod --tls keys/app get app/colour)" = green ]
-synod --tls keys/app get greeting 2>&1 | grep 'may not'
+synod --tls keys/app get greeting 2>&1 | grep 'permission denied for this user'
 for n in 1 2 3; do
     ssh root@s$n.example "test -d /var/lib/synod/a$n && test ! -e /etc/synod/keys/ca.key"
     curl -sS --fail --retry 20 --retry-delay 1 --retry-all-errors --noproxy '*' \

@@ -147,7 +147,7 @@ fn each_certificate_that_a_member_relies_on_counts_for_its_expiry() {
         issue(one, days);
         bundle();
         until(&format!("the end of {}", one.0), || days_left(&scene, "http://@2") == Some(days.into()));
-        member.wait_for(&format!("{:?} ends in", one.0));
+        member.wait_for(&format!("days common_name={:?}", one.0));
     }
     until("a warning", || status().contains("these certificates expire in 13 days"));
     drop(member);

@@ -48,7 +48,7 @@ fn one_command_replaces_a_host_at_its_address_or_another() {
     expect(folder, "admin form", Ok("formed"));
     expect(folder, "put a kept", Ok(""));
 
-    expect(folder, &replace(2, 3), Err("still runs"));
+    expect(folder, &replace(2, 3), Err("a3 is still running"));
     expect(folder, &replace(2, 1), Err("has the member a2"));
     expect(folder, &replace(4, 3), Err("no member is at"));
 
