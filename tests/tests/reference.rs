@@ -122,7 +122,7 @@ fn etcds_flags_have_the_types_and_treatments_of_the_parser() {
 
     for (heading, treatment) in [
         ("Supported flags", "Supported"),
-        ("Rejected flags", "Refused"),
+        ("Rejected flags", "Rejected"),
         ("Flags that are ignored with a warning", "Ignored with a warning"),
         ("Flags that don't apply to Synod", "Not applicable to Synod"),
     ] {

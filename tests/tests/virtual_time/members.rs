@@ -101,7 +101,7 @@ fn a_change_under_load_names_a_second_dead_acceptor_and_succeeds_without_it() {
             ended = membership::reconfigure(&daemons.cluster, &edit, DEADLINE, |_| {}) => ended.unwrap_err(),
             () = write(200) => panic!("a growing lag counts as progress"),
         };
-        assert!(refused.to_string().ends_with("--without a5"), "{refused}");
+        assert!(refused.to_string().ends_with("--without a5 to continue without them"), "{refused}");
 
         edit.without.insert(AcceptorId(5));
         daemons.change(&edit).await;

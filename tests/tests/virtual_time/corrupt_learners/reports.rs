@@ -28,7 +28,15 @@ fn corrupt_history_that_a_read_finds_is_reported_until_the_second_scrub() {
         }
 
         flip(&file(&daemons, L1, "past/pages-"));
-        daemons.client().list(KeyRange::all()).at(Revision(2)).count().await.unwrap_err();
+        // A list would use the index, which is already built. A watch reads the pages themselves.
+        let client = daemons.client();
+        let mut watch = client.watch(KeyRange::all()).after(Revision(2));
+        let mut received = 0;
+        while watch.next().await.is_ok() {
+            received += 1;
+            assert!(received < KEYS - 2, "the watch has read past the corrupt page");
+        }
+
         expect_report(&daemons, L1, "repaired").await;
         scrub(&daemons, L1, &["repaired", "past/pages-"]).await;
         scrub(&daemons, L1, &["intact"]).await;
