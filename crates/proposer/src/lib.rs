@@ -473,9 +473,7 @@ impl Proposer {
             Phase::Leading(leader) => {
                 leader.healing.on_fetched(from, fetched);
             }
-            Phase::PreVote(_) | Phase::Preparing(_) => {
-                ignore_stale(from, "values that this proposer requested while it was the leader")
-            }
+            Phase::PreVote(_) | Phase::Preparing(_) => ignore_stale(from, "values for an earlier ballot"),
         }
     }
 

@@ -16,7 +16,11 @@ type Outcome = Result<String, String>;
 
 fn read(arguments: &[String], variables: BTreeMap<String, String>) -> Outcome {
     MemberConfig::read(arguments, &variables).map_err(|error| format!("{error:#}"))?;
-    Ok(format!("{:?}", Flags::read(arguments, variables.into_iter()).unwrap().0))
+    let flags = format!("{:?}", Flags::read(arguments, variables.into_iter()).unwrap().0);
+
+    // The path of the config file only says where the values came from.
+    let (before, path_and_rest) = flags.split_once("config_path: ").unwrap();
+    Ok(format!("{before}{}", path_and_rest.split_once([',', '}']).unwrap().1))
 }
 
 fn read_file(text: &str) -> Outcome {

@@ -376,7 +376,7 @@ mod tests {
             (r#"{"key":"Zm9v","value":"YmFy"}"#, "look like base64"),
             (r#"{"header":{},"kvs":[{"key":"YQ=="}]}"#, "--keys-only"),
             (r#"{"header":{},"count":3}"#, "no field `kvs`"),
-            (r#"[{"key":"a","flags":0,"value":"x y"}]"#, "object 1: a is read as Consul's"),
+            (r#"[{"key":"a","flags":0,"value":"x y"}]"#, "object 1: a looks like an export of Consul"),
             (r#"{"key":"a","flags":null,"value":"ODA="}"#, "--from consul"),
             (r#"{"key":"a","flags":"0x2a","value":"ODA="}"#, "--from consul"),
             (r#"{"key":"a","flags":"1","value":"8080"}"#, "--from synod"),
