@@ -277,14 +277,20 @@ fn request_at_start(keys: &KeyRange, max_bytes: u64) -> UndoRequest<'_> {
 #[test]
 fn only_the_first_page_of_a_quiet_range_among_busy_keys_reads_the_runs() {
     let history = history_of_busy_neighbours();
-    let work_bytes = ["/150/a", "/150/b", "/150/c"].map(|first| {
+    let work_bytes = |keys: KeyRange| {
         let before = history.work_bytes();
-        let keys = KeyRange::range(first, "/150/d");
         let changed = history.index().undo(request_at_start(&keys, u64::MAX)).unwrap().unwrap();
         assert!(changed.records.is_empty());
         history.work_bytes() - before
-    });
-    assert!(work_bytes[0] > 0 && work_bytes[1..] == [0, 0], "{work_bytes:?}");
+    };
+
+    // A range outside all runs costs only the scan of the open page, which no run covers yet.
+    let open_page = work_bytes(KeyRange::prefix("z"));
+    let pages = ["/150/a", "/150/b", "/150/c"].map(|first| work_bytes(KeyRange::range(first, "/150/d")));
+    assert!(
+        pages[0] > open_page && pages[1..] == [open_page; 2],
+        "{pages:?}, of which {open_page} are scans"
+    );
 }
 
 #[test]
