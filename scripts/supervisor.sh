@@ -79,4 +79,5 @@ fi
 
 # The default cluster file, wherever this is called from; --cluster and SYNOD_CLUSTER go before it.
 [[ " $* " == *" --dev "* ]] || export SYNOD_CLUSTER=${SYNOD_CLUSTER:-$root/deploy/local.toml}
-exec "$bin/synod-supervisor" "$@"
+# The demo names this script in its advice.
+SUPERVISOR_SCRIPT=$0 exec "$bin/synod-supervisor" "$@"

@@ -37,7 +37,8 @@ pub fn recover(setup: Setup, data_dir: &Path) -> Result<Service, Halt> {
     // follows if a running cluster connects to this acceptor.
     if durable.cluster().is_none() {
         let remedy = Remedy::OpenDisk(config.id).worded(Deployment::of(&setup.cluster.name));
-        tracing::info!(formation = ?durable.head().formation, hint = %remedy, "this acceptor hasn't joined a cluster, so it doesn't vote yet");
+        let hint = format!("if this acceptor has run before, check its --data-dir; otherwise, {remedy}");
+        tracing::info!(formation = ?durable.head().formation, data_dir = %data_dir.display(), %hint, "this acceptor hasn't joined a cluster, so it doesn't vote yet");
     }
 
     let mut acceptor = Acceptor::new(config, durable);

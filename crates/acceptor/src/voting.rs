@@ -78,7 +78,7 @@ impl Voting {
 
         // A Prepare for the promised ballot itself is a retry, or asks for the next chunk.
         if ballot > promised {
-            info!(%ballot, %promised, "promised a new ballot");
+            info!(%ballot, %promised, "promised a new ballot, higher than the one previously promised");
             self.record(Record::Promised { ballot }, effects);
         }
 

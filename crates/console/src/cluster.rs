@@ -58,7 +58,7 @@ pub enum ClusterFileError {
         error: io::Error,
     },
     /// The file is wrong, or a setting that overrides it.
-    #[error("in cluster file {}, or a flag or variable that overrides it: {}", path.display(), shortened(error))]
+    #[error("in cluster file {}{}: {}", path.display(), other_source(error), shortened(error))]
     Wrong {
         /// The file.
         path: PathBuf,
@@ -90,6 +90,14 @@ pub enum ClusterFileError {
     NoAddress(String, &'static str),
 }
 
+/// Where else the mistake may be. An error with a position is known to be in the file.
+fn other_source(error: &ClusterError) -> &'static str {
+    match error {
+        ClusterError::Syntax(syntax) if syntax.span().is_some() => "",
+        _ => ", or a flag or variable that overrides it",
+    }
+}
+
 /// An error's text without the middle of its very long lines, which quote the file.
 fn shortened(error: &ClusterError) -> String {
     const KEPT: usize = 300;
@@ -107,7 +115,9 @@ fn shortened(error: &ClusterError) -> String {
 impl ClusterFlags {
     /// Without a named file, takes that of the user's [local](crate::local_cluster) cluster.
     pub fn or_local(mut self) -> Result<ClusterFlags, ClusterFileError> {
-        self.cluster = Some(self.cluster.or_else(crate::local_cluster::find).ok_or(ClusterFileError::NoOwn)?);
+        let file = self.cluster.or_else(crate::local_cluster::find);
+        self.cluster =
+            Some(file.or_else(crate::stopped_cluster::stopped_example).ok_or(ClusterFileError::NoOwn)?);
         Ok(self)
     }
 

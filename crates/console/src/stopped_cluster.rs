@@ -5,6 +5,7 @@
 //! local cluster's identity is its data directory, and the cluster is running only while a process
 //! holds a lock there.
 
+use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::{Cluster, NodeId};
 
-use crate::local_cluster::{FILE, directory, is_running, server_directory, surrounding_clone};
+use crate::local_cluster::{EXAMPLE, FILE, directory, is_running, server_directory, surrounding_clone};
 
 /// The timeout of a connection to a loopback address.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -37,7 +38,12 @@ impl Stopped {
         if !cluster.nodes().all(|(_, address)| is_loopback(address)) {
             return Ok(None);
         }
-        let Some(directory) = stopped_directory_of(file) else { return Ok(None) };
+        let Some(directory) = stopped_directory_of(file) else {
+            return match Stopped::of_example(file, cluster) {
+                Some(stopped) if !may_wait => Err(stopped),
+                stopped => Ok(stopped),
+            };
+        };
 
         // Proposers have no data, so one that was started by hand holds no lock.
         let mut members = cluster.nodes().filter(|(node, _)| !matches!(node, NodeId::Proposer(_)));
@@ -54,6 +60,48 @@ impl Stopped {
         }
         Ok(Some(stopped))
     }
+
+    /// Checks the repository's example file, whose cluster has its data in one of the supervisor's
+    /// default directories. That file may also be run with other directories, so its cluster is
+    /// stopped only if nothing listens at its addresses.
+    fn of_example(file: &Path, cluster: &Cluster) -> Option<Stopped> {
+        let file = file.canonicalize().ok().filter(|file| file.ends_with(EXAMPLE))?;
+        let clone = file.parent()?.parent()?;
+
+        // A supervisor that cargo has built keeps its data in cargo's target directory.
+        let program = std::env::current_exe().ok();
+        let target = program.as_deref().and_then(|program| program.parent()?.parent());
+        let built = target.filter(|it| it.join("CACHEDIR.TAG").is_file()).map(|it| it.join("synod"));
+        let others = ["synod-data".into(), clone.join("synod-data"), clone.join("target/synod")];
+        let parents = built.into_iter().chain(others);
+        let directories = Vec::from_iter(parents.flat_map(|it| it.join(&cluster.name).canonicalize()));
+
+        let directory = directories.iter().find(|it| member_locks(it).next().is_some())?.clone();
+        if directories.iter().any(|it| is_in_use(it)) || !is_nothing_running(cluster) {
+            return None;
+        }
+        let start =
+            format!("synod-supervisor up --cluster {} --data-dir {}", file.display(), directory.display());
+        Some(Stopped { directory, start, taken: None })
+    }
+}
+
+/// The example file of the surrounding clone, if its cluster has run and is now stopped.
+pub(crate) fn stopped_example() -> Option<PathBuf> {
+    let file = surrounding_clone()?.join(EXAMPLE);
+    let (cluster, _) = crate::cluster::read(&file, &[]).ok()?;
+    Stopped::of_example(&file, &cluster).map(|_| file)
+}
+
+/// Whether all members are on this host, and each of their addresses refuses connections.
+pub fn is_nothing_running(cluster: &Cluster) -> bool {
+    let refuses = |socket| {
+        TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT)
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    cluster.nodes().all(|(_, address)| {
+        is_loopback(address) && address.to_socket_addrs().is_ok_and(|mut sockets| sockets.all(refuses))
+    })
 }
 
 fn advice(start: &str, taken: Option<&str>) -> String {

@@ -301,7 +301,7 @@ where
         drop(std::mem::take(&mut self.watchdog));
         let kept_listener = if self.stop.is_some() {
             drop(listener);
-            info!(why = self.stop, "stops");
+            info!(why = self.stop, "shutting down");
             None
         } else {
             listener.detach();

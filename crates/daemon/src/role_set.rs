@@ -227,7 +227,7 @@ impl RoleSet {
                 own.admit(node, stored).await?;
             }
 
-            info!(address = %listener.address(), "runs");
+            info!(address = %listener.address(), "this role is running");
             match service.serve_on(listener, stop.notified()).await {
                 Err(halt) if is_acceptor && halt.cause.is_of_data() => Err(verdict::record(&directory, halt)),
                 result => result,

@@ -253,7 +253,7 @@ impl Sessions {
         }
 
         for session in applied.expired {
-            info!(%session, %slot, "expired");
+            info!(%session, %slot, "a client session has expired");
             self.receipts.trim(session, &state.machine);
             if let Some(client) = self.attachments.detach(session).filter(|_| may_serve) {
                 outbox.push_session_end(client, session);

@@ -40,7 +40,7 @@ use synod_protocol::{
     ClientId, Cluster, ClusterId, ClusterVersion, Control, DiskPositions, Halt, HaltCause, NodeId, Placement,
     PlacementEdits, Profile, Relation, Roster, Rosters, relation,
 };
-use tracing::{debug, info, warn};
+use tracing::{debug, info, trace, warn};
 
 use crate::coalescing::Grid;
 use crate::error_counters::{ErrorCounters, RateLimitedCounter};
@@ -447,7 +447,7 @@ impl Network {
 
         let times = Timeouts::on_disks(self.file.tuning.election_timeout_ms, trips, syncs);
         if times != self.times {
-            debug!(?trips, ?syncs, "adjusted timeouts to new round-trip times");
+            trace!(?trips, ?syncs, "adjusted timeouts to new round-trip times");
             self.times = times;
             self.notifications.push_back(Notification::Timeouts(times));
         }

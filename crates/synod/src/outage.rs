@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use synod_console::stopped_cluster::is_nothing_running;
 use synod_operator::ScopedCluster;
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::message::{PhaseName, Status};
@@ -25,6 +26,13 @@ pub(crate) struct Outage {
 impl Outage {
     /// Polls the members. Returns `None` if no absent members explain a timeout.
     pub(crate) async fn find(file: &ScopedCluster) -> Option<Outage> {
+        if is_nothing_running(file) {
+            return Some(Outage {
+                cause: "nothing is running at the addresses in the cluster file".into(),
+                remedy: "start the cluster, for example with `synod-supervisor up --cluster FILE`",
+            });
+        }
+
         // A user's certificate doesn't allow status requests, so all members would seem to be down.
         if !matches!(synod_link::own_user(file), Ok(None)) {
             return None;

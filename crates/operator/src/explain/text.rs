@@ -14,7 +14,11 @@ const INDENT: usize = 20;
 
 impl Display for SlotTrace {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}\n", self.headline())?;
+        writeln!(f, "{}", self.headline())?;
+        writeln!(
+            f,
+            "c1 is the client. Acceptors are named a1, a2 and so on, proposers p1, and learners l1.\n"
+        )?;
         writeln!(f, "{:>8}  {:>7}", "at", "took")?;
         let mut reasons = BTreeSet::new();
         for step in &self.steps {

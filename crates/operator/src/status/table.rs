@@ -39,6 +39,14 @@ impl ClusterStatus {
             Some(Leader { proposer, ballot, chosen }) => {
                 writeln!(f, "leader     {proposer} at ballot {ballot}, chosen up to slot {chosen}")?;
             }
+            None if self.processes.iter().any(|it| matches!(it.state, Some(State::Proposer { .. }))) => {
+                let reason = if self.acceptors.quorum {
+                    "none of the proposers that answer has been elected"
+                } else {
+                    "no proposer can be elected without a quorum of acceptors"
+                };
+                writeln!(f, "leader     none answers as the leader: {reason}")?;
+            }
             None => writeln!(f, "leader     none answers")?,
         }
         if let Some(next_roster) = self.heir {
@@ -50,6 +58,15 @@ impl ClusterStatus {
         writeln!(f, "acceptors  {verdict}")?;
         if self.learners.up == 0 && assessment.reads {
             writeln!(f, "learners   none answers this machine")?;
+        } else if !self.acceptors.quorum
+            && self.learners.more_failures == 0
+            && self.learners.holders.len() > 1
+        {
+            let (count, up) = (self.learners.count, self.learners.up);
+            writeln!(
+                f,
+                "learners   no more learner may fail, because the acceptors have no quorum (1 of {count} needed, {up} up)"
+            )?;
         } else {
             writeln!(f, "learners   {}", self.learners.verdict())?;
         }
@@ -59,6 +76,14 @@ impl ClusterStatus {
         }
         write!(f, "{assessment}{diagnosis}{}{more}", Summary(self, diagnosis))?;
         self.rows(f)
+    }
+
+    /// Whether all processes are on this host, and the operating system refuses every connection.
+    pub(super) fn is_nothing_running(&self) -> bool {
+        self.processes.iter().all(|process| {
+            let trouble = process.trouble.as_deref().unwrap_or_default().to_lowercase();
+            synod_protocol::cluster::is_loopback(&process.address) && trouble.contains("connection refused")
+        })
     }
 
     /// What to do if no acceptor is formed, although a learner has data: the cluster isn't new.
@@ -72,7 +97,7 @@ impl ClusterStatus {
         let learner =
             self.processes.iter().find(has_data).filter(|_| empty.count() == self.acceptors.count)?;
         Some(format!(
-            "all acceptors are empty, but {} has a cluster's data: mount the acceptors' disks, or if they are lost, run \
+            "all acceptors are empty, but {} has a cluster's data: check the acceptors' --data-dir and mounts, or if their disks are lost, run \
              `synod admin recover --save FILE` to save the remaining data. To form a new cluster instead, empty the learners too",
             learner.id
         ))

@@ -140,7 +140,7 @@ fn the_verdict_reports_how_many_more_acceptors_may_fail() {
     let strangers = assessed(vec![open(7), open(7), open(8), Formation::Empty]);
     assert_eq!(
         strangers.acceptors.verdict(),
-        "no quorum: 3 of 5 acceptors needed, 2 up; a4 hasn't joined the cluster, so it doesn't vote: mount its disk, or if too many disks are lost, recover the data into a new cluster with `synod admin recover`"
+        "no quorum: 3 of 5 acceptors needed, 2 up; a4 hasn't joined the cluster, so it doesn't vote: check its --data-dir and mount, or if too many disks are lost, recover the data into a new cluster with `synod admin recover`"
     );
 }
 

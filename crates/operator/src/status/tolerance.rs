@@ -116,11 +116,14 @@ pub(super) fn acceptors(
                 let remedy = if *prepared {
                     Remedy::FinishFormation.worded(deployment)
                 } else if quorum {
-                    format!("mount its disk, or if that is lost, run {}", deployment.replacement(*id))
+                    format!(
+                        "check its --data-dir and mount, or if its disk is lost, run {}",
+                        deployment.replacement(*id)
+                    )
                 } else {
                     // No acceptor can be admitted without a quorum.
                     format!(
-                        "mount its disk, or if too many disks are lost, {}",
+                        "check its --data-dir and mount, or if too many disks are lost, {}",
                         Remedy::Recover.worded(deployment)
                     )
                 };

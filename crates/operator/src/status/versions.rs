@@ -367,7 +367,7 @@ impl Display for Overview {
             &self.diagnosis,
             &format_args!("{}{unhealthy}{warning}{stalls}{loading}", self.versions),
         )?;
-        writeln!(f, "\nverdict    {}", verdict(&self.assessment))
+        writeln!(f, "\nverdict    {}", verdict(&self.assessment, self.status.is_nothing_running()))
     }
 }
 
@@ -413,7 +413,11 @@ mod tests {
             loading: None,
             assessment: Assessment::default(),
         };
-        let without_stalls = format!("{}\nverdict    {}\n", overview.status, verdict(&overview.assessment));
+        let without_stalls = format!(
+            "{}\nverdict    {}\n",
+            overview.status,
+            verdict(&overview.assessment, overview.status.is_nothing_running())
+        );
         assert_eq!(overview.to_string(), without_stalls);
         overview.stalls.insert("l2".into(), StallReport::new("name", "the reason"));
         assert_eq!(

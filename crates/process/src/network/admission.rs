@@ -91,7 +91,8 @@ impl Network {
             && self.calls_without_disk.record(now).is_some()
         {
             let remedy = Remedy::FindOrReplaceDisk(id).worded(self.deployment());
-            warn!(%caller, hint = %remedy, "a running cluster connected to this acceptor, but its disk is empty, so it doesn't vote");
+            let hint = format!("check that --data-dir names the acceptor's directory, and {remedy}");
+            warn!(%caller, %hint, "a running cluster connected to this acceptor, but its disk is empty, so it doesn't vote");
         }
     }
 

@@ -158,7 +158,7 @@ impl ControlCommand {
 /// Stops the supervisor, and waits until its process has exited, so that its ports and locks are
 /// free. If that process isn't visible in `/proc`, this returns without waiting.
 async fn down(supervisor: &WhichSupervisor) -> Result<()> {
-    let stream = match supervisor.find().await? {
+    let stream = match supervisor.find_to_stop().await? {
         Lookup::Running { stream, .. } => stream,
         // A missing supervisor is not an error, because a cleanup script may run `down` twice.
         Lookup::Absent { message, .. } => {

@@ -97,6 +97,15 @@ impl WhichSupervisor {
     }
 
     pub(super) async fn find(&self) -> Result<Lookup> {
+        self.search(true).await
+    }
+
+    /// Like [`Self::find`], but the message of a failed search doesn't advise starting a cluster.
+    pub(super) async fn find_to_stop(&self) -> Result<Lookup> {
+        self.search(false).await
+    }
+
+    async fn search(&self, wants_running: bool) -> Result<Lookup> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
         loop {
             let source = self.source()?;
@@ -108,7 +117,10 @@ impl WhichSupervisor {
             if Instant::now() >= deadline {
                 let data_dirs = candidates.into_iter().map(|candidate| candidate.data_dir);
                 let data_dirs = data_dirs.filter(|directory| directory.join("logs").is_dir()).collect();
-                return Ok(Lookup::Absent { data_dirs, message: self.explain_absence(source.as_ref())? });
+                return Ok(Lookup::Absent {
+                    data_dirs,
+                    message: self.explain_absence(source.as_ref(), wants_running)?,
+                });
             }
             sleep(SEARCH_INTERVAL).await;
         }
@@ -158,7 +170,7 @@ impl WhichSupervisor {
 
     /// The message for a search that found no supervisor. It lists the supervisors that do run.
     /// Fails if the selected cluster file can't be read.
-    fn explain_absence(&self, source: Option<&ClusterSource>) -> Result<String> {
+    fn explain_absence(&self, source: Option<&ClusterSource>, wants_running: bool) -> Result<String> {
         let place = match (&self.data_dir, source) {
             (Some(directory), _) => format!("in {}", directory.display()),
             (None, Some(source)) => format!("for the cluster of {source}"),
@@ -167,10 +179,10 @@ impl WhichSupervisor {
         let line =
             |other: &Registration| format!("\n  {}   (cluster {:?})", Candidate::of(other), other.name);
         let others = String::from_iter(Registration::all().iter().map(line));
-        let advice = if others.is_empty() {
-            "start one with `synod-supervisor up`"
-        } else {
-            "to control one of the running supervisors, add its flags:"
+        let advice = match (others.is_empty(), wants_running) {
+            (true, true) => "\nhint: start one with `synod-supervisor up`",
+            (true, false) => "",
+            (false, _) => "\nhint: to control one of the running supervisors, add its flags:",
         };
 
         if let Some(ClusterSource::File(file)) = source
@@ -181,7 +193,7 @@ impl WhichSupervisor {
                 if others.is_empty() { "" } else { "\nthese supervisors are running:" }
             );
         }
-        Ok(format!("no supervisor is running {place}; nothing was done\nhint: {advice}{others}"))
+        Ok(format!("no supervisor is running {place}; nothing was done{advice}{others}"))
     }
 }
 

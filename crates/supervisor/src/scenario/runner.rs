@@ -44,9 +44,14 @@ pub(super) async fn run_scenario(
     println!("\n{}", findings.report());
     if findings.failures().is_empty() {
         local.remove_data().context("cannot remove the processes' data directories")?;
+
+        // `scripts/supervisor.sh` sets this variable, because its users may have no other command.
+        let (program, flag) = match std::env::var("SUPERVISOR_SCRIPT") {
+            Ok(script) => (script, " --quick"),
+            Err(_) => (std::env::args().next().unwrap_or_else(|| "synod-supervisor".into()), ""),
+        };
         println!(
-            "to kill processes yourself: run `scripts/supervisor.sh up --quick`, and then \
-             `scripts/supervisor.sh kill a1` in another terminal"
+            "to kill processes yourself: run `{program} up{flag}`, and then `{program} kill a1` in another terminal"
         );
         return Ok(ExitCode::SUCCESS);
     }

@@ -104,7 +104,13 @@ impl fmt::Display for Tolerance {
                 let acceptors = spare(assessment.spare.acceptors, "acceptor");
                 let proposers = spare(assessment.spare.proposers, "proposer");
                 let learners = spare(assessment.spare.learners, "learner");
-                return write!(f, ": {acceptors}, {proposers} and {learners} may still fail");
+                if assessment.spare.acceptors == 0 {
+                    return write!(
+                        f,
+                        ": no more acceptors may fail; the cluster can still lose {proposers} and {learners}"
+                    );
+                }
+                return write!(f, ": the cluster can still lose {acceptors}, {proposers} and {learners}");
             }
         })
     }

@@ -20,6 +20,13 @@ ends 3 synod put lost yes --deadline-ms 1h; grep -F 'synod-supervisor up --dev' 
 ends 3 synod status >table; grep 'is stopped' said; grep ^a1 table
 [ "$(synod-supervisor logs --tail 3)" = "$(synod-supervisor logs | tail -n 3)" ]
 
+# Without its data beside it, a file's cluster is recognized as stopped by its refused connections.
+cp "$own/cluster.toml" copy.toml
+ends 3 synod put lost yes --cluster copy.toml --deadline-ms 1s
+grep 'nothing is running' said; grep -F 'synod-supervisor up' said
+ends 3 synod status --cluster copy.toml >table; grep 'nothing is running.*synod-supervisor up' table
+ends 0 synod-supervisor down; [ "$(grep -c 'supervisor up' said)" = 0 ]
+
 # A start in another member's directory leaves that member's name in the lock file.
 cp "$own/a1/LOCK" lock
 sed 's/^id = 1/id = 2/' "$own/cluster.toml" >renamed.toml

@@ -47,7 +47,9 @@ async fn a_put_survives_two_dead_acceptors_of_five_and_waits_for_the_third() {
     let daemons = Daemons::prepare("by-hand-experiment", (5, 1, 1), "");
     let supervisor = Supervisor::ready(&daemons, &["up"]).await;
     under_workload(&daemons, async {
-        supervisor.control("kill a1 a2", 0, "3 of 5 acceptors vote (3 needed): 0 acceptors").await;
+        supervisor
+            .control("kill a1 a2", 0, "3 of 5 acceptors vote (3 needed): no more acceptors may fail")
+            .await;
         assert!(has_ended(supervisor.pids()["a1"]) && has_ended(supervisor.pids()["a2"]));
         daemons.client().put("k", "v").await.unwrap();
 

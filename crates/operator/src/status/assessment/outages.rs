@@ -74,6 +74,15 @@ fn no_cluster(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
     if table.processes.iter().all(|process| !process.up) {
         let first = table.processes.first()?;
         let why = first.trouble.as_deref().unwrap_or("no answer");
+        if table.is_nothing_running() {
+            let text = format!(
+                "nothing is running at the addresses in the cluster file ({} at {}: {why})",
+                first.id, first.address
+            );
+            let remedy = "start the cluster, for example with `synod-supervisor up --cluster FILE`";
+            return Some(ProblemKind::NoAnswer.at(Impact::Outage, text).fixed_by(remedy));
+        }
+
         let text = format!("no process answers ({} at {}: {why})", first.id, first.address);
         let remedy = "check that the cluster is started, and that this machine can reach it";
         return Some(ProblemKind::NoAnswer.at(Impact::Outage, text).fixed_by(remedy));

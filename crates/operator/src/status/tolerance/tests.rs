@@ -137,7 +137,7 @@ fn the_verdict_says_why() {
         ("....f", "1 more acceptor may fail: a5 has a full disk (3 of 5 needed, 5 up)"),
         (
             "-w...",
-            "no more acceptor may fail: a2 hasn't joined the cluster, so it doesn't vote: mount its disk, or if that is lost, run `synod admin change --replace a2`; 3 of 5 acceptors needed, 3 up",
+            "no more acceptor may fail: a2 hasn't joined the cluster, so it doesn't vote: check its --data-dir and mount, or if its disk is lost, run `synod admin change --replace a2`; 3 of 5 acceptors needed, 3 up",
         ),
         (
             "..fff",
@@ -146,7 +146,7 @@ fn the_verdict_says_why() {
         ("..---", "no quorum: 3 of 5 acceptors needed, 2 up"),
         (
             "..w--",
-            "no quorum: 3 of 5 acceptors needed, 2 up; a3 hasn't joined the cluster, so it doesn't vote: mount its disk, or if too many disks are lost, recover the data into a new cluster with `synod admin recover`",
+            "no quorum: 3 of 5 acceptors needed, 2 up; a3 hasn't joined the cluster, so it doesn't vote: check its --data-dir and mount, or if too many disks are lost, recover the data into a new cluster with `synod admin recover`",
         ),
         (
             "..p--",
