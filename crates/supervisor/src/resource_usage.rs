@@ -205,7 +205,10 @@ mod tests {
         limits.learner.memory_bytes = 7 << 20;
         assert_eq!(
             monitor.violations(&limits),
-            ["a1 took 20 MiB on disk, more than 19", "l1 took 30 MiB in memory, more than 7"]
+            [
+                "a1 used 20 MiB on disk, more than the limit of 19",
+                "l1 used 30 MiB in memory, more than the limit of 7"
+            ]
         );
     }
 

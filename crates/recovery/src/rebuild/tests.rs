@@ -260,8 +260,10 @@ async fn a_saved_recovery_is_only_as_certain_as_its_report_says() {
         .await;
     saved().quorum(&own, 2, 3).says(&["perhaps writes after"]).await;
 
-    let (text, unknown) =
-        (fs::read_to_string(&report).unwrap(), ["certain    nothing: a recovery", "2 keys"]);
+    let (text, unknown) = (
+        fs::read_to_string(&report).unwrap(),
+        ["certain    nothing: this backup was saved by a recovery", "2 keys"],
+    );
     // Without its facts, the report is read as 0.1.3 reads it.
     let facts = crate::report_file::read(&path).unwrap();
     fs::write(&report, text.split_once(" facts 1 ").unwrap().0).unwrap();
@@ -272,7 +274,7 @@ async fn a_saved_recovery_is_only_as_certain_as_its_report_says() {
     assert!(refusal.is_err_and(|error| error.to_string().contains("format 2")));
 
     fs::write(&report, text.replace(r#""certain":1"#, r#""certain":2"#)).unwrap();
-    saved().says(&["last line is corrupt", "certain    nothing: a recovery"]).await;
+    saved().says(&["last line is corrupt", "certain    nothing: this backup was saved by a recovery"]).await;
 
     fs::write(&report, text.split_once("uncertain").unwrap().0).unwrap();
     saved().says(&unknown).await;

@@ -290,7 +290,7 @@ async fn a_learner_that_has_answered_without_a_quorum_is_not_called_unreachable(
         let hurried = client.with_deadline(Duration::from_millis(deadline_ms));
         let error = hurried.get_stale("k").await.unwrap_err().to_string();
         assert!(
-            error.contains("l1 has answered") && error.contains("allow more time"),
+            error.contains("l1 has answered") && error.contains("Allow more time"),
             "{delay_ms}: {error}"
         );
 
