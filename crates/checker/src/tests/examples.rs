@@ -317,8 +317,7 @@ const SENTENCES: &[(&str, Check, usize, &str)] = &[
         "a delete came undone",
         Check::Certificate,
         3,
-        r#"get by c3 [50..60] found b"X", but delete by c2 [30..40] comes before it, and no later put \
-            wrote that value"#,
+        r#"get by c3 [50..60] found b"X", but delete by c2 [30..40] comes before it, and no later put wrote that value"#,
     ),
 ];
 
