@@ -430,7 +430,8 @@ fn only_its_own_unresolved_role_makes_a_server_unhealthy() {
             restart_without_name(&mut fleet, index, AcceptorId(1).into());
         }
         sleep(SETTLING).await;
-        assert!(page("s1.test:2379", "/health").await.1.contains("a1 isn't ready: its host name"));
+        let health = page("s1.test:2379", "/health").await.1;
+        assert!(health.contains("a1 isn't ready: its host name"), "the probe ignores a1's name: {health}");
         assert!(fleet.is_healthy(1).await, "a peer's name fails the probe");
 
         fleet.repair();
