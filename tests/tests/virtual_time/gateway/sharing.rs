@@ -103,6 +103,12 @@ async fn ask_modestly(connection: &Connection, keys: usize) {
     let response = timeout(AT_ONCE, read(connection.unary(RANGE, &last_keys).await, Duration::ZERO)).await;
     assert_eq!(response.expect("A8: a read of the last keys waits").kvs.len(), keys + 1);
 
+    // Sorting by value scans six large values, which is more than a page, but returns only keys.
+    let key = format!("k{:02}", keys - 6).into();
+    let by_value = RangeRequest { key, limit: 20, sort_target: 4, sort_order: 1, keys_only: true, ..list() };
+    let response = timeout(AT_ONCE, read(connection.unary(RANGE, &by_value).await, Duration::ZERO)).await;
+    assert_eq!(response.expect("A8: a read of a few sorted keys waits").kvs.len(), 7);
+
     let short = RangeRequest { key: "kz".into(), ..list() };
     let mut stream = connection.unary("/etcdserverpb.KV/RangeStream", &short).await;
     let page = timeout(AT_ONCE, stream.next::<RangeStreamResponse>()).await;
