@@ -212,7 +212,7 @@ impl Remedy<'_> {
             }
             (Remedy::ReplaceWithoutList(id), _) => {
                 format!(
-                    "move {id} out of this directory, start the member again, and run {}",
+                    "move the subdirectory {id} out of this directory, start the member again, and run {}",
                     Server.replacement(id)
                 )
             }

@@ -98,7 +98,7 @@ pub async fn compare(
     left_out::warn(&client, source).await;
     if differences > 0 {
         println!(
-            "different: {differences} differences; etcd has {count} keys at revision {revision}, and {leases} leases"
+            "different: {differences} keys or leases differ; etcd has {count} keys at revision {revision}, and {leases} leases"
         );
     } else {
         let rest = if with_revisions { "" } else { "; revisions weren't compared" };
