@@ -28,7 +28,7 @@ use synod_engine::integrity::quarantined_checkpoints;
 use synod_engine::{CheckpointWriter, checkpoint_files, lsm};
 use synod_journal::io_errors::ClassifiedError;
 use synod_journal::{Directory, Disk};
-use synod_protocol::LearnerId;
+use synod_protocol::{LearnerId, Slot};
 use synod_store::{MemoryStorage, Storage};
 
 use crate::config::Config;
@@ -217,6 +217,14 @@ fn start_threads<S: Storage>(
     writer: impl CheckpointWriter<Snapshot = S::Snapshot> + Send + 'static,
     new_storage: impl FnMut(&S) -> Result<Option<S>, String> + Send + 'static,
 ) -> Result<CheckpointThread<S>, Failure> {
+    if learner.machine().applied() == Slot::ZERO {
+        tracing::info!(
+            data_dir = %data_dir.display(),
+            hint = "if this learner has run before, check its --data-dir",
+            "starting without a saved state"
+        );
+    }
+
     learner.state.audits = setup.settings.audit_log;
     if !setup.settings.has_join_rate {
         learner.join_by_load();

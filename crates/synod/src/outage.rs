@@ -29,7 +29,7 @@ impl Outage {
         if is_nothing_running(file) {
             return Some(Outage {
                 cause: "nothing is running at the addresses in the cluster file".into(),
-                remedy: "start the cluster, for example with `synod-supervisor up --cluster FILE`",
+                remedy: "start the cluster again the way it was started before, with the same data directories",
             });
         }
 

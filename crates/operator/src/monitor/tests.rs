@@ -265,7 +265,7 @@ fn what_doesnt_work_is_said_with_what_to_do() {
     assert_eq!(verdict(&fake.dashboard()), (Severity::Bad, "No learner can serve clients.", reason));
     fake.down = fake.samples.processes.keys().copied().collect();
     fake.rounds(1);
-    let reason = "Nothing is running at the addresses in the cluster file (a1 at 127.0.0.1:7101: connection refused). Start the cluster, for example with `synod-supervisor up --cluster FILE`.";
+    let reason = "Nothing is running at the addresses in the cluster file (a1 at 127.0.0.1:7101: connection refused). Start the cluster again the way it was started before, with the same data directories.";
     assert_eq!(verdict(&fake.dashboard()), (Severity::Bad, "No process answers.", reason));
 }
 

@@ -23,8 +23,8 @@ ends 3 synod status >table; grep 'is stopped' said; grep ^a1 table
 # Without its data beside it, a file's cluster is recognized as stopped by its refused connections.
 cp "$own/cluster.toml" copy.toml
 ends 3 synod put lost yes --cluster copy.toml --deadline-ms 1s
-grep 'nothing is running' said; grep -F 'synod-supervisor up' said
-ends 3 synod status --cluster copy.toml >table; grep 'nothing is running.*synod-supervisor up' table
+grep 'nothing is running' said; grep 'with the same data directories' said
+ends 3 synod status --cluster copy.toml >table; grep 'nothing is running.*with the same data directories' table
 ends 0 synod-supervisor down; [ "$(grep -c 'supervisor up' said)" = 0 ]
 
 # A start in another member's directory leaves that member's name in the lock file.

@@ -79,7 +79,8 @@ fn no_cluster(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
                 "nothing is running at the addresses in the cluster file ({} at {}: {why})",
                 first.id, first.address
             );
-            let remedy = "start the cluster, for example with `synod-supervisor up --cluster FILE`";
+            let remedy =
+                "start the cluster again the way it was started before, with the same data directories";
             return Some(ProblemKind::NoAnswer.at(Impact::Outage, text).fixed_by(remedy));
         }
 
