@@ -116,8 +116,8 @@ impl ClusterFlags {
     /// Without a named file, takes that of the user's [local](crate::local_cluster) cluster.
     pub fn or_local(mut self) -> Result<ClusterFlags, ClusterFileError> {
         let file = self.cluster.or_else(crate::local_cluster::find);
-        self.cluster =
-            Some(file.or_else(crate::stopped_cluster::stopped_example).ok_or(ClusterFileError::NoOwn)?);
+        let example = || crate::stopped_cluster::stopped_example(|file| Some(read(file, &[]).ok()?.0));
+        self.cluster = Some(file.or_else(example).ok_or(ClusterFileError::NoOwn)?);
         Ok(self)
     }
 

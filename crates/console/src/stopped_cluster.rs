@@ -87,10 +87,9 @@ impl Stopped {
 }
 
 /// The example file of the surrounding clone, if its cluster has run and is now stopped.
-pub(crate) fn stopped_example() -> Option<PathBuf> {
+pub(crate) fn stopped_example(read: impl FnOnce(&Path) -> Option<Cluster>) -> Option<PathBuf> {
     let file = surrounding_clone()?.join(EXAMPLE);
-    let (cluster, _) = crate::cluster::read(&file, &[]).ok()?;
-    Stopped::of_example(&file, &cluster).map(|_| file)
+    Stopped::of_example(&file, &read(&file)?).map(|_| file)
 }
 
 /// Whether all members are on this host, and each of their addresses refuses connections.

@@ -520,7 +520,7 @@ impl std::fmt::Display for State {
             } => {
                 write!(
                     f,
-                    "applied {applied:<9} synced {synced:<9} keys {keys:<8} {engine} engine, follows {leader}"
+                    "applied {applied:<9} synced {synced:<9} keys {keys:<8} {engine}, follows {leader}"
                 )?;
                 if *observer {
                     write!(f, ", observer")?;
