@@ -629,7 +629,7 @@ fn log_stuck<S: Storage>(state: &State<S>, download: &mut Download<S>) {
         error!(
             next = %state.machine.applied().next(),
             floor = %download.min_slot.next(),
-            hint = "start another learner that still has its data directory; if one is running but \
+            hint = "check --data-dir, or start another learner that still has its data directory; if one is running but \
                     suspects divergence, run `synod admin divergence`; if all are lost, run `synod admin \
                     recover` with a backup or archive",
             "can't catch up, because the acceptors have truncated the log and no connected learner can \

@@ -250,7 +250,7 @@ impl LearnerTolerance {
         let mut text = match (up, holders.as_slice(), more_failures) {
             (0, _, _) => format!("none serves: 1 of {count} needed"),
             (_, [], _) => format!(
-                "none that answers has the slots below {floor}, which the acceptors have discarded; start the other learners with their data directories"
+                "none that answers has the slots below {floor}, which the acceptors have discarded; check each learner's --data-dir, or start the other learners with their data directories"
             ),
             (_, [only], _) if *up > 1 => {
                 format!(

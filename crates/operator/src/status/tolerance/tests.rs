@@ -188,7 +188,7 @@ fn s8_learners_count_if_they_hold_what_acceptors_dropped() {
             &[5, 6],
             10,
             0,
-            "none that answers has the slots below 10, which the acceptors have discarded; start the other learners with their data directories (1 of 3 \
+            "none that answers has the slots below 10, which the acceptors have discarded; check each learner's --data-dir, or start the other learners with their data directories (1 of 3 \
              needed, 2 up)",
         ),
         (3, &[], 10, 0, "none serves: 1 of 3 needed"),
