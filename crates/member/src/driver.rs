@@ -155,7 +155,12 @@ async fn drive(machine: &mut Machine, server: Server<'_>, stop: &mut Stop) -> Re
             waiting = Waiting::begin();
         }
 
-        for action in event.map(|event| machine.on(began.elapsed(), event)).unwrap_or_default() {
+        let actions = event.map(|event| machine.on(began.elapsed(), event)).unwrap_or_default();
+        if let Server::Flags(member) = server {
+            member.set_withdrawn(machine.is_withdrawn());
+        }
+
+        for action in actions {
             match action {
                 Action::Do(task) => tasks.push(perform(server, task)),
                 Action::Wait(why) => {

@@ -126,6 +126,13 @@ impl<'a> Member<'a> {
         Member { config, ports, directory, new_home, seeds, source, roles }
     }
 
+    /// Sets whether the peer port refuses the queries of other initial members.
+    pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
+        if let Some(roles) = self.roles.get() {
+            roles.gate.set_withdrawn(is_withdrawn);
+        }
+    }
+
     pub(crate) fn roles(&self) -> &MemberRoles {
         self.roles.get().expect("the machine starts the roles first")
     }

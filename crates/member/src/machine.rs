@@ -261,6 +261,11 @@ impl Machine {
         if self.intent.is_some() { Deployment::LikeEtcd } else { Deployment::Server }
     }
 
+    /// Whether this member must appear to be down to the other initial members; see [`rejoin`].
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        matches!(self.state, State::Forming(_)) && !self.roles.is_load && self.rejoin.has_other_members()
+    }
+
     /// Handles an event, and returns the actions to run.
     pub(crate) fn on(&mut self, now: Duration, event: Event) -> Vec<Action> {
         use State::{

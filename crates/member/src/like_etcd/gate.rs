@@ -29,6 +29,9 @@
 //! - Until the cluster version is raised to 5. The cluster may include members of earlier releases
 //!   until then, and those have no keys.
 //!
+//! A member that has lost its data, and must not help to form another cluster, is *withdrawn*. It
+//! refuses all callers except the roles of other members.
+//!
 //! The gate never restricts a caller within this process, or one that has this member's own key.
 //!
 //! Open connections are reviewed once a second, and are closed if their access isn't justified any
@@ -37,6 +40,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -74,6 +78,7 @@ const NEEDS_LOGIN: &str =
     "the client has no operator key from a current member, and authentication is enabled";
 const UNCONFIRMED: &str =
     "the client's key belongs to an unknown member, or that member did not confirm the key at its peer URL";
+const WITHDRAWN: &str = "this member belongs to an existing cluster, so it doesn't help to form a new one";
 
 /// The basis on which a caller's access was determined.
 #[derive(Clone, Debug)]
@@ -108,6 +113,7 @@ pub(super) struct PeerGate {
     /// The new URLs of members that report that they have moved, by member number. Only reports
     /// with a confirmed key are stored.
     moves: Mutex<BTreeMap<u16, String>>,
+    is_withdrawn: AtomicBool,
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -129,10 +135,15 @@ impl PeerGate {
             shown_keys: Mutex::default(),
             has_shown_keys: Notify::new(),
             moves: Mutex::default(),
+            is_withdrawn: AtomicBool::new(false),
             home,
             cluster,
             registry,
         }
+    }
+
+    pub(super) fn set_withdrawn(&self, is_withdrawn: bool) {
+        self.is_withdrawn.store(is_withdrawn, Ordering::Relaxed);
     }
 
     /// The digests of the current members' keys. They are saved in `member.json`, so that a key is
@@ -303,6 +314,10 @@ impl PeerGate {
         let is_own = evidence.key.is_some_and(|key| self.digest(key) == self.own_digest());
         if evidence.dialed.is_none() || is_own {
             return None;
+        }
+        if matches!(from, NodeId::Client(_)) && self.is_withdrawn.load(Ordering::Relaxed) {
+            let stopped = HandshakeRefusal::NotServed { refused_by: *to, from: *to };
+            return Some(Reason::Outsider(Access::Refused(stopped, WITHDRAWN)));
         }
 
         // A role needs no key to connect, but have its key confirmed in the background anyway. If

@@ -10,6 +10,10 @@
 //! connect to them, but a partition soon cuts those three off. From then on, only the memory of
 //! those connections keeps m1 and m2 from forming a new cluster.
 //!
+//! A member that knows of such other members also *withdraws*: it doesn't answer the queries of a
+//! formation, just as if it had exited. Otherwise, m2 could start during the partition, and prepare
+//! its acceptor because m1 answers. A restart of m1 would then be enough to complete the formation.
+//!
 //! Silence never erases that memory. A running member forgets its cluster only if all of the
 //! cluster's members are in `--initial-cluster`, and all of them keep answering that they are
 //! empty. They must do so for `heal_after`, because their volumes may only be mounted late.

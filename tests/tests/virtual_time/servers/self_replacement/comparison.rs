@@ -57,6 +57,11 @@ enum Fault {
     Partition,
     /// During such a partition, the members get empty volumes without a restart.
     NewVolume,
+    /// During such a partition, one of the members restarts, with or without its data.
+    IsolatedRestart {
+        position: usize,
+        is_wiped: bool,
+    },
 }
 
 /// A fault of some members, and the seconds until clients write again.
@@ -98,13 +103,16 @@ impl History {
         let usual = some(random);
         let step = |random: &mut StdRng| {
             let part = *[Part::Everything, Part::Everything, Part::Acceptor].choose(random).unwrap();
-            let fault = match random.random_range(0..12) {
+            let fault = match random.random_range(0..14) {
                 0..3 => Fault::Wipe(part),
                 3..5 => Fault::LateMount(part),
                 5 => Fault::Corrupt,
                 6 => Fault::OldCopy,
                 7 => Fault::Clone { has_data: random.random() },
                 8 => Fault::Restart,
+                9..11 => {
+                    Fault::IsolatedRestart { position: random.random_range(0..2), is_wiped: random.random() }
+                }
                 _ => Fault::Partition,
             };
             let members = if random.random_ratio(2, 3) { usual.clone() } else { some(random) };
@@ -256,6 +264,11 @@ impl Play {
                     fs::create_dir(path(*index, Part::Everything)).unwrap();
                 }
             }
+            Fault::IsolatedRestart { position, is_wiped } => {
+                let fault = if is_wiped { Fault::Wipe(Part::Everything) } else { Fault::Restart };
+                Box::pin(self.inject(Fault::Partition, victims)).await;
+                Box::pin(self.inject(fault, &[victims[position % victims.len()]])).await;
+            }
             Fault::Partition => {
                 for other in (0..group.count).filter(|index| !victims.contains(index)) {
                     for victim in victims {
@@ -327,6 +340,22 @@ fn s13_wiped_founders_remember_their_cluster_when_they_get_empty_volumes() {
     for_seeds(async || {
         let steps =
             vec![Step(Fault::Wipe(Part::Everything), vec![0, 1], 14), Step(Fault::NewVolume, vec![0, 1], 20)];
+        assert_eq!(in_etcd_mode(Restarts::AsShipped, (2, 5), steps).compare().await, Outcome::Serves);
+    });
+}
+
+#[test]
+fn s13_a_waiting_founder_does_not_help_another_to_begin_a_formation() {
+    for_seeds(async || {
+        let restart =
+            |position, is_wiped| Step(Fault::IsolatedRestart { position, is_wiped }, vec![0, 1], 14);
+        let steps = vec![
+            Step(Fault::Wipe(Part::Everything), vec![0], 1),
+            restart(1, true),
+            // The partition ends for a while.
+            Step(Fault::Restart, vec![], 14),
+            restart(0, false),
+        ];
         assert_eq!(in_etcd_mode(Restarts::AsShipped, (2, 5), steps).compare().await, Outcome::Serves);
     });
 }
