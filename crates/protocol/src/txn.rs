@@ -286,6 +286,17 @@ impl<B> FlatTxn<B> {
     }
 }
 
+/// The first key that an encoded [`FlatTxn`] without nested transactions tests. This decodes only
+/// the start of `body` and allocates nothing, so it is cheap enough for a prefetch hint.
+#[doc(hidden)]
+pub fn first_tested_key(body: &[u8]) -> Option<&[u8]> {
+    // A list is encoded as its length, followed by its items.
+    type Start<'a> = (u64, Block, u64, &'a [u8]);
+    let ((blocks, _, conditions, key), _): (Start<'_>, usize) =
+        crate::codec::decode_borrowed_prefix(body).ok()?;
+    (blocks == 1 && conditions > 0).then_some(key)
+}
+
 /// The result of a step. That of a nested transaction is followed by those of its executed steps.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum StepResult {
@@ -312,6 +323,16 @@ mod tests {
             then: vec![Step::Do(put("a")), Step::Txn(inner)],
             ..Txn::default()
         })
+    }
+
+    #[test]
+    fn the_first_tested_key_is_found_in_the_encoding() {
+        let encoded = |txn: Txn| crate::codec::encode_opaque(&txn.flatten());
+        let guarded = Txn::new().when(KeyRange::one("guard"), Predicate::ABSENT).then(put("k"));
+
+        assert_eq!(first_tested_key(&encoded(guarded)), Some(&b"guard"[..]));
+        assert_eq!(first_tested_key(&encoded(nested(0))), None);
+        assert_eq!(first_tested_key(&encoded(nested(2))), None);
     }
 
     #[test]

@@ -222,6 +222,12 @@ impl Authorizer {
         }
     }
 
+    /// Whether `actor` has every permission because authentication is disabled.
+    #[inline]
+    pub(crate) fn is_unrestricted(&self, actor: &Actor) -> bool {
+        !self.rights.login && matches!(actor, Actor::Login { .. } | Actor::Nobody)
+    }
+
     /// Whether `actor` has every permission.
     pub fn is_operator(&self, actor: &Actor) -> bool {
         self.check(actor, [Permission::Root], &Leases::default()).is_ok()
@@ -253,7 +259,7 @@ impl Authorizer {
 
         let users = &self.rights.users;
         let user = match actor {
-            Actor::Login { .. } | Actor::Nobody if !self.rights.login => return Ok(()),
+            _ if self.is_unrestricted(actor) => return Ok(()),
             Actor::Nobody => return Err(Refusal::NotLoggedIn),
             Actor::Login { user, since } => {
                 let user = users.get(user);

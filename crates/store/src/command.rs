@@ -14,6 +14,7 @@ use synod_protocol::command::{
 };
 use synod_protocol::fair_scheduling::{CALL_BYTES, CallerId, is_keepalive};
 use synod_protocol::rights::Actor;
+use synod_protocol::txn::first_tested_key;
 use synod_protocol::{LeaseId, Revision};
 
 use crate::apply_state::ApplyState;
@@ -67,7 +68,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         operation: Operation<&[u8]>,
     ) -> Result<Outcome, Refusal> {
         operation.check(&self.limits_in_force())?;
-        if let Some(actor) = actor {
+        if let Some(actor) = actor.filter(|actor| !self.authorizer.is_unrestricted(actor)) {
             self.authorizer.check(actor, required_permissions(operation, self.batch_version), self.leases)?;
             self.check_lease_ownership(actor, operation)?;
         }
@@ -200,6 +201,18 @@ pub(crate) fn prefetch_key<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
         Command::Open { .. } | Command::Expire { .. } | Command::Lapse { .. } | Command::Signed { .. } => {
             None
         }
+    }
+}
+
+/// Like [`prefetch_key`], but for a transaction returns the key of its first condition. That is the
+/// only key of a typical guarded update.
+#[inline]
+pub(crate) fn likely_key<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
+    let Command::Call(call) = command.unsigned()?.1 else { return None };
+    if let Operation::Txn { body } = call.operation {
+        first_tested_key(body)
+    } else {
+        call.operation.key_and_value().map(|(key, _)| key)
     }
 }
 

@@ -208,6 +208,10 @@ impl Storage for MemoryStorage {
         Some(self.record(self.cells.get(cell as usize).at))
     }
 
+    fn inspect<T>(&self, key: &[u8], see: impl FnOnce(Option<RecordRef<'_>>) -> T) -> T {
+        see(self.find(key, self.hash_of(key)).map(|cell| self.in_cell(cell).record()))
+    }
+
     fn show(&self, keys: &[&[u8]], mut see: impl FnMut(usize, Option<RecordRef<'_>>)) {
         for (part, keys) in keys.chunks(BATCH).enumerate() {
             let (hashes, addresses) = self.prefetch_batch(keys);

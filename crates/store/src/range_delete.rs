@@ -227,6 +227,12 @@ impl<S: Storage> Storage for RangeDeleteStorage<S> {
     }
 
     #[inline]
+    fn inspect<T>(&self, key: &[u8], see: impl FnOnce(Option<RecordRef<'_>>) -> T) -> T {
+        self.engine
+            .inspect(key, |record| see(record.filter(|it| is_visible(&self.tombstones, key, it.stamp))))
+    }
+
+    #[inline]
     fn show(&self, keys: &[&[u8]], mut see: impl FnMut(usize, Option<RecordRef<'_>>)) {
         self.engine.show(keys, |number, record| {
             see(

@@ -22,7 +22,7 @@ use crate::apply_state::{ApplyState, MAX_TIME_US, RestoreState};
 use crate::auth::Authorizer;
 use crate::command::lease_ownership::depends_on_owners;
 use crate::command::txn::txn_prefetch_keys;
-use crate::command::{ApplyContext, charge_request, prefetch_key};
+use crate::command::{ApplyContext, charge_request, likely_key, prefetch_key};
 use crate::history::History;
 use crate::lease::Leases;
 use crate::observer::ApplyObserver;
@@ -179,13 +179,13 @@ impl<S: Storage> StateMachine<S> {
         let before = self.apply_state.applied;
         assert!(slot == before.next(), "S7: slot {slot} can't be applied after slot {before}");
 
-        // Prefetch the slot's keys. Finding the keys of a transaction means decoding it, which pays
+        // Prefetch the slot's keys. Finding all keys of a transaction means decoding it, which pays
         // off only if the storage engine reads from a disk.
-        let keys = commands(value.bytes()).filter_map(|command| prefetch_key(&command?));
         if S::IS_SLOW {
+            let keys = commands(value.bytes()).filter_map(|command| prefetch_key(&command?));
             self.storage.expect(keys.chain(commands(value.bytes()).flatten().flat_map(txn_prefetch_keys)));
         } else {
-            self.storage.expect(keys);
+            self.storage.expect(commands(value.bytes()).filter_map(|command| likely_key(&command?)));
         }
 
         let mut hash = SlotHasher::begin(self.apply_state.state_hash, slot, value.bytes());

@@ -54,6 +54,12 @@ pub trait Storage {
     /// The record of `key`.
     fn get(&self, key: &[u8]) -> Option<Record>;
 
+    /// Calls `see` with the record of `key`. Unlike [`Storage::get`], this needn't copy the value.
+    #[doc(hidden)]
+    fn inspect<T>(&self, key: &[u8], see: impl FnOnce(Option<RecordRef<'_>>) -> T) -> T {
+        see(self.get(key).as_ref().map(RecordRef::of))
+    }
+
     /// Multi-get: calls `see` with each key's index and record, in order. The memory engine doesn't
     /// copy the records.
     fn show(&self, keys: &[&[u8]], mut see: impl FnMut(usize, Option<RecordRef<'_>>)) {

@@ -178,6 +178,13 @@ impl Storage for DiskStorage {
         }
     }
 
+    fn inspect<T>(&self, key: &[u8], see: impl FnOnce(Option<RecordRef<'_>>) -> T) -> T {
+        match self.known(key, &self.prefetcher.upcoming()) {
+            Some(known) => see(known.map(RecordRef::of)),
+            None => self.read(key, see),
+        }
+    }
+
     fn show(&self, keys: &[&[u8]], mut visit: impl FnMut(usize, Option<RecordRef<'_>>)) {
         for (part, some) in keys.chunks(READ_AHEAD_KEYS.get()).enumerate() {
             let own = self.prefetch_gets(some);

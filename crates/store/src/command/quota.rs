@@ -11,10 +11,8 @@
 //! doesn't fit first runs the collection itself, until the put fits or no deleted key remains in
 //! the usage.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use synod_protocol::command::{Outcome, Refusal};
 use synod_protocol::message::KeyRange;
 
@@ -63,12 +61,8 @@ impl<S: Storage> ApplyContext<'_, S> {
         quota.forget_past_refusal();
 
         for (key, value) in puts {
-            let mut before = 0;
-            let _all = self.scan(&KeyRange::one(Bytes::copy_from_slice(key)).borrowed(), &mut |_, record| {
-                before = quota.cost(key, record.value.len());
-                ControlFlow::Continue(())
-            });
-            quota.release(before);
+            let value_bytes = self.storage.inspect(key, |before| before.map(|it| it.value.len()));
+            quota.release(value_bytes.map_or(0, |bytes| quota.cost(key, bytes)));
             quota.charge(quota.cost(key, value.len()));
             has_puts = true;
         }

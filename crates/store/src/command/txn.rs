@@ -169,8 +169,7 @@ impl<'a, S: Storage> ApplyContext<'a, S> {
         if let Some(key) = keys.single() {
             return self
                 .storage
-                .get(key)
-                .map_or(ControlFlow::Continue(()), |record| visit(key, RecordRef::of(&record)));
+                .inspect(key, |record| record.map_or(ControlFlow::Continue(()), |it| visit(key, it)));
         }
         let mut flow = ControlFlow::Continue(());
         self.storage.slice(Bound::Included(keys.first), keys.end, u64::MAX, |key, record| {
@@ -282,6 +281,10 @@ pub(crate) fn txn_prefetch_keys(command: Command<'_>) -> Vec<&[u8]> {
 /// Refuses a transaction that puts a key twice, or both puts and deletes it: a key has only one
 /// record at each revision (D4).
 fn check_changed_once(steps: &[PlannedOp<'_>]) -> Result<(), Refusal> {
+    if steps.len() < 2 {
+        return Ok(());
+    }
+
     let mut put: Vec<&[u8]> = Vec::new();
     for step in steps {
         match step {
