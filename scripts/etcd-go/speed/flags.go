@@ -44,6 +44,9 @@ var (
 	watchers    = positive("watchers", 400, "watchers in fan-out")
 	names       = positive("names", 2000, "clients in the case names")
 
+	heartbeatCallers = positive("heartbeat-callers", 768, "threads: the number of callers")
+	heartbeatBytes   = positive("heartbeat-bytes", 870, "threads: the size of a value")
+
 	dayKeys    = positive("day-keys", 300_000, "day: the keys of the store")
 	dayBytes   = positive("day-bytes", 5000, "day: the size of their values")
 	overwrites = flag.Uint("overwrites", 0, "day: how often the store is overwritten and compacted at the end")
@@ -94,6 +97,7 @@ func usage() {
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "scattered", "the cases whose names begin so; they need -store-gb")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "all", "workloads, and the cases with a modest caller")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "idle", "the servers' CPU and disk writes at rest")
+	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "threads", "each thread's CPU time per guarded update, and the ceiling that the busiest one sets")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "names", "the servers' memory and descriptors, with a certificate name for each client")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "written", "a member's bytes to disk for each byte put, in a store of the day's size")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "day", "a large store is loaded, counted, listed and saved, and members restart and are replaced")
@@ -131,6 +135,8 @@ func parseCases() (workloads []workload, scenarios []scenario, others []func([]*
 			workloads = append(workloads, otherWorkloads()...)
 		case one == "idle":
 			others = append(others, compareIdle)
+		case one == "threads":
+			others = append(others, compareThreads)
 		case one == "names":
 			others = append(others, compareNames)
 		case one == "written":

@@ -157,15 +157,17 @@ func guardedUpdate(ctx context.Context, client *clientv3.Client, key, value stri
 	return client.Txn(ctx).If(isUnchanged).Then(clientv3.OpPut(key, value)).Else(clientv3.OpGet(key)).Commit()
 }
 
+func updates(r *round) call { return updatesOfSize(r, *updateBytes) }
+
 // Each caller updates an object of its own, through one of three API servers that watch them all.
-func updates(r *round) call {
+func updatesOfSize(r *round, bytes int) call {
 	const apiServers = 3
 	var unheard atomic.Int64
 	for host := 0; host < apiServers; host++ {
 		r.watch(host, func(int64) { unheard.Add(-1) })
 	}
 	r.expectEvents(&unheard)
-	value, revisions := changingValues(*updateBytes), make([]int64, r.callers)
+	value, revisions := changingValues(bytes), make([]int64, r.callers)
 	return func(caller int) error {
 		key := fmt.Sprintf("%s%08d", r.prefix, caller)
 		answer, err := guardedUpdate(r.ctx, r.host(caller%apiServers), key, value(), revisions[caller])
