@@ -256,18 +256,7 @@ impl UndoScans {
         revision: Revision,
         slice_bytes: u64,
     ) -> Result<Option<UndoRecords>, HistoryReadError> {
-        let want = QueryKind::Records;
-        read_records(
-            history,
-            UndoRequest {
-                keys,
-                revision,
-                want,
-                limit: u64::MAX,
-                max_keys: usize::MAX,
-                max_bytes: slice_bytes,
-            },
-        )
+        read_records(history, keys, revision, QueryKind::Records, slice_bytes)
     }
 
     /// Like [`UndoScans::undo`], but the values in the records may be empty. Counts and lists of
@@ -279,18 +268,7 @@ impl UndoScans {
         revision: Revision,
         slice_bytes: u64,
     ) -> Result<Option<UndoRecords>, HistoryReadError> {
-        let want = QueryKind::Keys;
-        read_records(
-            history,
-            UndoRequest {
-                keys,
-                revision,
-                want,
-                limit: u64::MAX,
-                max_keys: usize::MAX,
-                max_bytes: slice_bytes,
-            },
-        )
+        read_records(history, keys, revision, QueryKind::Keys, slice_bytes)
     }
 
     /// Does nothing and returns `false`, because this type caches nothing that could be evicted.
@@ -301,11 +279,15 @@ impl UndoScans {
 
 fn read_records(
     history: &History,
-    request: UndoRequest<'_>,
+    keys: &KeyRange,
+    revision: Revision,
+    want: QueryKind,
+    max_bytes: u64,
 ) -> Result<Option<UndoRecords>, HistoryReadError> {
-    if request.revision < history.oldest_readable() {
+    if revision < history.oldest_readable() {
         return Err(HistoryReadError::Forgotten);
     }
+    let request = UndoRequest { keys, revision, want, limit: u64::MAX, max_keys: usize::MAX, max_bytes };
     let Some(changed) = history.index().undo(request)? else { return Ok(None) };
 
     let mut undone = UndoRecords { records: BTreeMap::new(), next: changed.next };
@@ -313,11 +295,11 @@ fn read_records(
     let mut bytes = 0;
     for (key, mut old) in changed.records {
         let key = Bytes::copy_from_slice(&key);
-        if bytes > request.max_bytes {
+        if bytes > max_bytes {
             undone.next = Some(key);
             break;
         }
-        if request.want == QueryKind::Records
+        if want == QueryKind::Records
             && let Some(OldRecord { record, location: Some(location) }) = &mut old
         {
             record.value = Bytes::copy_from_slice(&values.read(*location)?);
