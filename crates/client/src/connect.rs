@@ -208,6 +208,13 @@ impl Endpoints {
                 "the members that answered haven't joined a cluster yet ({all})\n\
                  hint: check that the acceptors are running; {remedy}"
             )
+        } else if seeds.iter().any(|seed| matches!(seed, Seed::Failed(error) if error.is_http_reply())) {
+            format!(
+                "no member of a cluster answered ({all})\n\
+                 hint: use the address of a learner, proposer or acceptor from the cluster file (in a \
+                 local cluster, usually 127.0.0.1:7301); a gateway's address is for etcd clients such \
+                 as `etcdctl`"
+            )
         } else if seeds.iter().all(Seed::is_final) {
             all
         } else if seeds.iter().all(|seed| matches!(seed, Seed::Silent)) {

@@ -62,7 +62,18 @@ pub enum LinkError {
 #[error("a peer claims to be {}, but its certificate doesn't name that member's host", .0.from)]
 pub(crate) struct UnlistedHost(pub(crate) Hello, pub(crate) Option<Introduction>);
 
+/// The error for a peer that has replied to the greeting in HTTP.
+#[derive(Debug, thiserror::Error)]
+#[error("the other side is an HTTP or gRPC server, such as a gateway for etcd clients")]
+pub(crate) struct HttpReply;
+
 impl LinkError {
+    /// Whether the other side has replied in HTTP, as a gateway does.
+    #[doc(hidden)]
+    pub fn is_http_reply(&self) -> bool {
+        matches!(self, LinkError::Io(error) if error.get_ref().is_some_and(|cause| cause.is::<HttpReply>()))
+    }
+
     /// If a peer was refused because it runs on a host that the roster doesn't list
     /// (`UnlistedHost`), returns the peer's hello and its description of its cluster. `None` for
     /// any other error.

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::connection::{FrameReader, Link};
-use crate::error::{LinkError, UnlistedHost};
+use crate::error::{HttpReply, LinkError, UnlistedHost};
 use crate::evidence::Evidence;
 use crate::local;
 use crate::outbox::Outbox;
@@ -26,6 +26,7 @@ use synod_protocol::wire::{self, WireError};
 use synod_protocol::{ClientId, Cluster, Introduction, NodeId, Profile};
 use tokio::io::Join;
 use tokio::net::TcpStream;
+use tokio_util::codec::LengthDelimitedCodecError;
 
 /// How an HTTP request for metrics begins.
 pub(crate) const HTTP_PREFIX: &[u8; 4] = b"GET ";
@@ -370,6 +371,17 @@ impl PendingLink {
             let why = "the other side uses TLS, but this process doesn't; both need the same `tls` in their cluster \
                 file";
             return Err(LinkError::Io(Mismatch(why.into()).into()));
+        }
+
+        // Read as a frame length, the first bytes of another protocol exceed the limit.
+        if let Err(error) = &body
+            && error.get_ref().is_some_and(|cause| cause.is::<LengthDelimitedCodecError>())
+        {
+            return Err(match self.reader.buffered() {
+                // An HTTP/1 response, or the SETTINGS frame with which an HTTP/2 server begins.
+                [b'H', b'T', b'T', b'P', ..] | [0, 0, _, 4, ..] => std::io::Error::other(HttpReply).into(),
+                _ => WireError::NotSynod.into(),
+            });
         }
 
         let body = body?;

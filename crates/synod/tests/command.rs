@@ -73,6 +73,35 @@ fn messages(output: &Output) -> String {
 }
 
 #[tokio::test]
+async fn an_endpoint_that_speaks_another_protocol_is_described() {
+    for (reply, expected) in [
+        (
+            &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..],
+            ["HTTP or gRPC server", "hint: use the address of a learner"],
+        ),
+        (&[0, 0, 0, 4, 0, 0, 0, 0, 0], ["HTTP or gRPC server", "hint: use the address of a learner"]),
+        (b"SSH-2.0-test\r\n", ["isn't a Synod process", "hint: check that the cluster is running"]),
+    ] {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let server = tokio::spawn(async move {
+            loop {
+                let (mut socket, _) = listener.accept().await.unwrap();
+                // The command may exit at any moment.
+                let _ = socket.write_all(reply).await;
+                let _ = socket.read_to_end(&mut Vec::new()).await;
+            }
+        });
+
+        let mut command = Command::new(env!("CARGO_BIN_EXE_synod"));
+        command.args(["get", "k", "--endpoints", &address, "--deadline-ms", "2s"]);
+        let said = messages(&run(command, Vec::new()).await);
+        server.abort();
+        assert!(expected.iter().all(|words| said.contains(words)), "{said}");
+    }
+}
+
+#[tokio::test]
 async fn put_get_and_delete_keep_data_and_messages_apart() {
     let cluster = cluster("data").await;
     let put = cluster.synod(&["put", "k", "-v"], b"").await;
