@@ -190,7 +190,7 @@ impl PollHandler for Shared {
 
 impl From<RpcError> for PollError {
     fn from(error: RpcError) -> PollError {
-        PollError { why: error.to_string(), mismatch: error.is_mismatch() }
+        PollError { why: error.to_string(), mismatch: error.is_mismatch(), io_kind: error.io_kind() }
     }
 }
 

@@ -56,6 +56,11 @@ impl RpcError {
         matches!(self, RpcError::Silent(_) | RpcError::Link(LinkError::NoHello(_)))
     }
 
+    /// The kind of the socket's error, if the socket has failed.
+    pub(crate) fn io_kind(&self) -> Option<io::ErrorKind> {
+        if let RpcError::Link(LinkError::Io(error)) = self { Some(error.kind()) } else { None }
+    }
+
     /// Whether the process has refused our cluster file or certificate.
     pub fn is_mismatch(&self) -> bool {
         matches!(self, RpcError::Mismatch(_)) || matches!(self, RpcError::Link(error) if error.is_mismatch())

@@ -27,7 +27,9 @@ use std::net::SocketAddr;
 use serde::Serialize;
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::{Formation, LearnerStatus, PhaseName, SizeQuota, SnapshotProgress, Status};
-use synod_protocol::{Ballot, Cluster, ClusterId, HealthReport, NodeId, Profile, Slot, TroubleKind};
+use synod_protocol::{
+    Ballot, Cluster, ClusterId, HealthReport, NodeId, Profile, RoleProblem, Slot, TroubleKind,
+};
 use tokio::time::Instant;
 
 pub use crate::compat::status_aliases::*;
@@ -227,6 +229,9 @@ pub(crate) async fn poll(cluster: &ScopedCluster) -> Poll {
     let taken = belonging::taken_addresses(cluster, &Vec::from_iter(profiles));
 
     let mut facts = Facts::new(cluster.to_cluster(), BTreeMap::new(), BTreeMap::new());
+    facts.detect_stop(
+        replies.iter().map(|(node, reply)| (*node, reply.as_ref().err().and_then(RpcError::io_kind))),
+    );
     let mut health = BTreeMap::new();
     let mut silent = Vec::new();
     let mut belonging = Belonging::default();
@@ -257,7 +262,12 @@ pub(crate) async fn poll(cluster: &ScopedCluster) -> Poll {
     let is_up = |node| health.contains_key(&node) && belonging.is_member(node);
     redial::await_links(cluster, &mut facts.reports, is_up).await;
     belonging.drop_explained(&mut facts.reports);
-    facts.reports.values_mut().for_each(embed_texts);
+    for (node, report) in &mut facts.reports {
+        // A member with a read-only disk reports that instead, as the more serious problem.
+        let is_read_only = health.get(node).is_some_and(|it| it.is_read_only);
+        let status = facts.answers.get(node).and_then(|it| it.as_ref().ok()).filter(|_| !is_read_only);
+        embed_texts(report, status.and_then(RoleProblem::of));
+    }
 
     let is_excluded = |node: &NodeId| disks.signs.contains_key(node) || belonging.problem(*node).is_some();
     facts.excluded.extend(health.keys().copied().filter(is_excluded));
@@ -275,8 +285,16 @@ pub(crate) async fn poll(cluster: &ScopedCluster) -> Poll {
     Poll { facts, health, silent, certificates: crate::certificates::expiry_times(cluster) }
 }
 
-/// Adapts the texts of a member's report, which were also written for logs and probes.
-fn embed_texts(report: &mut HealthReport) {
+/// Adapts the texts of a member's report, which were also written for logs and probes. `evident` is
+/// the problem that the member's status shows.
+fn embed_texts(report: &mut HealthReport, evident: Option<RoleProblem>) {
+    // For this problem, an older release's text only refers the reader to `synod status`.
+    if let Some(problem @ RoleProblem::NotOpen) = evident
+        && let Some(first) = report.troubles.first_mut().filter(|it| it.kind == TroubleKind::NotReady)
+    {
+        *first = problem.into();
+    }
+
     let reasons = report.troubles.iter_mut().map(|trouble| &mut trouble.reason);
     let certificates = report
         .files

@@ -31,7 +31,7 @@ use crate::limits::MAX_VALUE_BYTES;
 pub use delay::{parse_delay, parse_duration};
 pub use file::{ReadError, tables};
 use nodes::{check_address, nodes};
-pub use nodes::{is_loopback, port_of};
+pub use nodes::{is_loopback, is_vacant, port_of};
 pub use settings::Settings;
 
 /// The cluster file's content, which every process knows.

@@ -118,7 +118,7 @@ pub enum RoleProblem {
     Diverged,
     #[error("its disk is read-only")]
     ReadOnlyDisk,
-    #[error("it hasn't joined a cluster: the cluster isn't formed yet, or this disk hasn't been admitted")]
+    #[error("it doesn't vote, because it hasn't joined a cluster with its current data directory")]
     NotOpen,
     #[error("its disk is full")]
     FullDisk,

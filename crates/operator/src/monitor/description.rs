@@ -60,7 +60,7 @@ pub(super) fn of(samples: &Samples, node: NodeId, process: &ProcessSamples) -> D
     description
 }
 
-fn silent(node: NodeId, PollError { why, mismatch }: &PollError) -> Description {
+fn silent(node: NodeId, PollError { why, mismatch, .. }: &PollError) -> Description {
     if *mismatch {
         let advice = "Start it, and this command, with the same cluster file.";
         return Description::new("has another cluster file", [format!("It reports: {why}."), advice.into()])

@@ -42,6 +42,8 @@ pub(super) struct PollError {
     pub(super) why: String,
     /// Whether the process has refused the monitor's cluster file or certificate.
     pub(super) mismatch: bool,
+    /// The kind of the socket's error, if the socket has failed.
+    pub(super) io_kind: Option<std::io::ErrorKind>,
 }
 
 pub(super) type PollResult = Result<Sample, PollError>;
@@ -151,6 +153,9 @@ impl Samples {
         facts
             .notes
             .extend(samples().filter_map(|(node, it)| Some((node, duplicate_note(node, it.namesake?)))));
+        facts.detect_stop(
+            latest.iter().map(|(node, result)| (*node, result.as_ref().err().and_then(|it| it.io_kind))),
+        );
         facts.background = self.background.clone();
         if let Some(full) = &self.full_poll {
             facts.add_identities(full);

@@ -97,7 +97,11 @@ impl FakeCluster {
 
     fn record(&mut self, node: NodeId) {
         let answer = match self.down.contains(&node) {
-            true => Err(PollError { why: "connection refused".into(), mismatch: false }),
+            true => Err(PollError {
+                why: "connection refused".into(),
+                mismatch: false,
+                io_kind: Some(std::io::ErrorKind::ConnectionRefused),
+            }),
             false => Ok(Sample {
                 status: self.status(node),
                 namesake: None,
@@ -256,7 +260,7 @@ fn what_doesnt_work_is_said_with_what_to_do() {
     fake.down = [3, 4, 5].map(|id| AcceptorId(id).into()).to_vec();
     fake.leader = None;
     fake.rounds(4);
-    let reason = "3 of 5 acceptors are needed, and 2 can vote. Start a3, a4 or a5; if that data is lost permanently, recover the data into a new cluster with `synod admin recover`.";
+    let reason = "3 of 5 acceptors are needed, and 2 can vote. Start a3, a4 or a5; if lost disks make that impossible, recover the data into a new cluster with `synod admin recover`.";
     assert_eq!(verdict(&fake.dashboard()), (Severity::Bad, "Nothing can be written.", reason));
     fake.down = vec![LearnerId(1).into()];
     fake.leader = Some((2, 6));

@@ -7,6 +7,7 @@
 
 mod member_problems;
 mod outages;
+mod spare_limits;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
@@ -54,6 +55,15 @@ pub struct Assessment {
     /// proposer or no learner is up, because the cluster then tolerates no failure at all.
     #[serde(skip)]
     pub(crate) spare_votes: usize,
+    /// Why no acceptor may fail even if more of them are up than a quorum needs.
+    #[serde(skip)]
+    pub(crate) acceptor_limit: Option<String>,
+    /// Why no learner may fail even if several of them are up.
+    #[serde(skip)]
+    pub(crate) learner_limit: Option<String>,
+    /// Whether nothing is running at the members' addresses, which are all on this host.
+    #[serde(skip)]
+    pub(crate) is_stopped: bool,
 }
 
 /// How many more failures of each kind the cluster tolerates. Each number assumes that there are no
@@ -130,6 +140,13 @@ impl Assessment {
             unreached: names(&facts.unreached),
             active,
             spare_votes,
+            acceptor_limit: (spare_votes == 0)
+                .then(|| spare_limits::of_acceptors(facts, &topology))
+                .flatten(),
+            learner_limit: (spare.learners == 0)
+                .then(|| spare_limits::of_learners(facts, &topology))
+                .flatten(),
+            is_stopped: facts.is_stopped,
         }
     }
 

@@ -2,7 +2,9 @@
 //! `Assessment::of` determines whether the cluster serves, and which failures it would tolerate.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 
+use synod_protocol::cluster::is_vacant;
 use synod_protocol::message::Status;
 use synod_protocol::{Cluster, ClusterId, HealthReport, NodeId, RoleProblem, TroubleKind};
 
@@ -22,6 +24,8 @@ pub struct Facts {
     pub(crate) reports: BTreeMap<NodeId, HealthReport>,
     /// How many processes refuse our cluster file or certificate.
     pub(crate) mismatches: usize,
+    /// Whether all processes are on this host, and each of their addresses refuses connections.
+    pub(super) is_stopped: bool,
     /// The problems that the poll has found in processes that answer.
     pub(crate) notes: BTreeMap<NodeId, String>,
     /// The processes of other clusters.
@@ -55,6 +59,7 @@ impl Facts {
             answers,
             reports,
             mismatches: 0,
+            is_stopped: false,
             notes: BTreeMap::new(),
             foreign: Nodes::new(),
             excluded: Nodes::new(),
@@ -62,6 +67,13 @@ impl Facts {
             disks: None,
             background: Background::default(),
         }
+    }
+
+    /// Records whether the cluster is stopped, given each process with its socket's error, if any.
+    pub(crate) fn detect_stop(&mut self, mut errors: impl Iterator<Item = (NodeId, Option<ErrorKind>)>) {
+        self.is_stopped = errors.all(|(node, error)| {
+            self.cluster.address(node).zip(error).is_some_and(|(address, error)| is_vacant(address, error))
+        });
     }
 
     /// Copies some facts from `full`, the result of a complete poll, because a monitor's frequent

@@ -87,8 +87,11 @@ fn problem(address: &str, is_listed: bool, current: &Cluster, known: &Gateways) 
              addresses of the remaining gateways"
         })
     } else {
-        let text = format!("nothing answers at {shown}, which the cluster file lists under `gateways`");
-        ProblemKind::Gateway.at(Impact::Warning, text).fixed_by("if a gateway should run there, start it")
+        let text = format!(
+            "nothing answers at {shown}, the address for etcd clients (`gateways` in the cluster file)"
+        );
+        let remedy = "if you use etcd clients, start `synod-gateway` there; otherwise ignore this warning";
+        ProblemKind::Gateway.at(Impact::Warning, text).fixed_by(remedy)
     };
 
     let servers = current.nodes().filter(|(node, at)| {

@@ -114,16 +114,9 @@ impl Display for Problem {
     }
 }
 
-/// Adapts a message from elsewhere, possibly from another release, for use inside the status. The
-/// result is one line, and lacks any closing advice to run `synod status`.
+/// Joins the lines of a message from elsewhere, so that it fits into one line of the status.
 pub(super) fn embedded(message: &str) -> String {
-    let mut text = message.replace("\nhint: ", "; ").replace('\n', " ");
-    if let Some((before, _)) = text.split_once("`synod status")
-        && let Some(end) = ["; ", ": "].into_iter().filter_map(|separator| before.rfind(separator)).max()
-    {
-        text.truncate(end);
-    }
-    text
+    message.replace("\nhint: ", "; ").replace('\n', " ")
 }
 
 pub(super) fn names(nodes: impl IntoIterator<Item = impl ToString>) -> Vec<String> {

@@ -53,20 +53,23 @@ impl ClusterStatus {
             writeln!(f, "members    about to change, from version {} to {next_roster}", self.members)?;
         }
         self.servers(f)?;
-        let verdict =
-            self.loss_of_acceptors().unwrap_or_else(|| self.acceptors.worded(Deployment::of(&self.name)));
+        let verdict = self.loss_of_acceptors().unwrap_or_else(|| {
+            self.acceptors.worded(Deployment::of(&self.name), assessment.acceptor_limit.as_deref())
+        });
         writeln!(f, "acceptors  {verdict}")?;
+
+        let learner_limit = if self.acceptors.quorum {
+            assessment.learner_limit.as_deref()
+        } else {
+            Some("the cluster already lacks a quorum of acceptors")
+        };
         if self.learners.up == 0 && assessment.reads {
             writeln!(f, "learners   none answers this machine")?;
-        } else if !self.acceptors.quorum
+        } else if let Some(limit) = learner_limit
             && self.learners.more_failures == 0
             && self.learners.holders.len() > 1
         {
-            let (count, up) = (self.learners.count, self.learners.up);
-            writeln!(
-                f,
-                "learners   no more learner may fail, because the acceptors have no quorum (1 of {count} needed, {up} up)"
-            )?;
+            writeln!(f, "learners   no more learner may fail: {} are up, but {limit}", self.learners.up)?;
         } else {
             writeln!(f, "learners   {}", self.learners.verdict())?;
         }
@@ -76,14 +79,6 @@ impl ClusterStatus {
         }
         write!(f, "{assessment}{diagnosis}{}{more}", Summary(self, diagnosis))?;
         self.rows(f)
-    }
-
-    /// Whether all processes are on this host, and the operating system refuses every connection.
-    pub(super) fn is_nothing_running(&self) -> bool {
-        self.processes.iter().all(|process| {
-            let trouble = process.trouble.as_deref().unwrap_or_default().to_lowercase();
-            synod_protocol::cluster::is_loopback(&process.address) && trouble.contains("connection refused")
-        })
     }
 
     /// What to do if no acceptor is formed, although a learner has data: the cluster isn't new.

@@ -144,6 +144,54 @@ fn the_verdict_reports_how_many_more_acceptors_may_fail() {
     );
 }
 
+/// The status of a cluster in which the first processes of each role answer. The acceptors have
+/// discarded the slots below 10, and the learners have applied `applied`.
+fn shown(acceptors: u16, proposers: u16, applied: &[u64]) -> String {
+    let Status::Acceptor(mut truncated) = acceptor(open(7)) else { unreachable!() };
+    truncated.floor = Slot(10);
+
+    let mut answers = BTreeMap::<NodeId, _>::new();
+    answers
+        .extend((1..=acceptors).map(|id| (AcceptorId(id).into(), Ok(Status::Acceptor(truncated.clone())))));
+    answers.extend((1..=proposers).map(|id| (ProposerId(id).into(), Ok(leading(5, id)))));
+    for (id, slot) in (1..).map(LearnerId).zip(applied) {
+        answers.insert(id.into(), Ok(Status::Learner(learner(*slot))));
+    }
+    let facts = Facts::new(Cluster::example((5, 1, 3), ""), answers, BTreeMap::new());
+
+    let poll = Poll { facts, health: BTreeMap::new(), silent: Vec::new(), certificates: BTreeMap::new() };
+    let (status, diagnosis, assessment) = poll.conclude();
+    struct Shown(ClusterStatus, Diagnosis, Assessment);
+    impl std::fmt::Display for Shown {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            self.0.write_with(f, &self.2, &self.1, &"")
+        }
+    }
+    Shown(status, diagnosis, assessment).to_string()
+}
+
+#[test]
+fn a_role_with_processes_to_spare_says_why_none_may_fail() {
+    for (text, expected) in [
+        (
+            shown(5, 1, &[0, 0, 0]),
+            "acceptors  no more acceptor may fail: 5 are up, but the cluster already lacks a healthy learner",
+        ),
+        (
+            shown(2, 1, &[12, 12, 12]),
+            "learners   no more learner may fail: 3 are up, but the cluster already lacks a quorum of acceptors",
+        ),
+        (
+            shown(5, 0, &[12, 12, 12]),
+            "learners   no more learner may fail: 3 are up, but the cluster already lacks a healthy proposer",
+        ),
+        (shown(3, 1, &[12, 12, 12]), "acceptors  no more acceptor may fail: 3 of 5 acceptors needed, 3 up"),
+    ] {
+        assert!(text.lines().any(|line| line == expected), "{text}");
+        assert!(expected.len() <= 100, "{expected}");
+    }
+}
+
 #[test]
 fn the_leader_is_the_one_with_the_highest_ballot() {
     let leader = assessed(vec![open(7); 5]).leader.unwrap();
@@ -177,11 +225,13 @@ fn json_reports_the_same() {
 
 #[test]
 fn a_message_from_elsewhere_becomes_one_line_that_does_not_advise_the_status() {
-    for (message, expected) in [
-        ("it isn't open: `synod status` says what to do", "it isn't open"),
-        ("a: b\nhint: run `synod status` to see why", "a: b"),
-        ("it failed\nhint: mount the disk", "it failed; mount the disk"),
-    ] {
-        assert_eq!(embedded(message), expected);
-    }
+    let troubles = vec![TroubleKind::NotReady.because("it isn't open: `synod status` says what to do")];
+    let warnings = vec!["it failed\nhint: mount the disk".into()];
+    let mut report = HealthReport::default();
+    report.troubles = troubles;
+    report.warnings = warnings;
+
+    embed_texts(&mut report, RoleProblem::of(&acceptor(Formation::Empty)));
+    assert_eq!(report.troubles, [RoleProblem::NotOpen.into()]);
+    assert_eq!(report.warnings, ["it failed; mount the disk"]);
 }

@@ -136,10 +136,11 @@ pub(super) fn acceptors(
 impl AcceptorTolerance {
     /// What `synod status` prints about the acceptors.
     pub fn verdict(&self) -> String {
-        self.worded(Deployment::Daemons)
+        self.worded(Deployment::Daemons, None)
     }
 
-    pub(super) fn worded(&self, deployment: Deployment) -> String {
+    /// `limit` is the reason why no acceptor may fail even if more are up than needed.
+    pub(super) fn worded(&self, deployment: Deployment, limit: Option<&str>) -> String {
         let AcceptorTolerance { count, needed, needed_to_choose, open, unformed, more_failures, .. } = self;
         let but = self.problems();
         if !self.quorum {
@@ -161,6 +162,12 @@ impl AcceptorTolerance {
             return format!(
                 "no leader could be elected after this one: {needed} of {count} acceptors needed, {open} up"
             );
+        }
+        if let Some(limit) = limit
+            && open > needed
+            && but.is_empty()
+        {
+            return format!("no more acceptor may fail: {open} are up, but {limit}");
         }
         match more_failures {
             // The quorum includes acceptors that this command doesn't reach.

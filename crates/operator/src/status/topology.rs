@@ -103,6 +103,14 @@ impl<'a> Topology<'a> {
         self.cuts.iter().copied()
     }
 
+    pub(super) fn has_faulty_links(&self) -> bool {
+        !self.cuts.is_empty() || !self.fragile.is_empty()
+    }
+
+    pub(super) fn has_unlisted_peers(&self) -> bool {
+        !self.unlisted.is_empty()
+    }
+
     pub(super) fn without_cuts(&self) -> Self {
         Topology { cuts: BTreeSet::new(), fragile: BTreeSet::new(), ..self.clone() }
     }

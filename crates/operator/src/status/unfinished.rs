@@ -49,7 +49,7 @@ impl<'a> UnfinishedChange<'a> {
             status.leader.is_some() && rosters.iter().all(|roster| roster.is_phase2(self.voters));
         acceptors.waiting.push(format!(
             "the unfinished reconfiguration to membership version {} needs a quorum of both the old and the new \
-             acceptors: start {}, and it finishes by itself; if that data is lost permanently, {}",
+             acceptors: start {}, and it finishes by itself; if lost disks keep those acceptors from starting, {}",
             self.next.number,
             needs.join(", and "),
             Remedy::Recover.worded(Deployment::of(&status.name)),

@@ -4,10 +4,10 @@ use super::assessment::Assessment;
 use super::problem::{ProblemKind, join_names};
 
 /// The verdict. It repeats no line of the summary, so that a script finds each problem only once.
-pub(super) fn verdict(assessment: &Assessment, is_stopped: bool) -> String {
+pub(super) fn verdict(assessment: &Assessment) -> String {
     if let Some(outage) = assessment.outage() {
         return match outage.kind {
-            ProblemKind::NoAnswer if is_stopped => format!("the cluster is stopped: {outage}"),
+            ProblemKind::NoAnswer if assessment.is_stopped => format!("the cluster is stopped: {outage}"),
             ProblemKind::Mismatch | ProblemKind::NoAnswer => {
                 format!("the cluster's state is unknown: {outage}")
             }

@@ -107,7 +107,7 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
         && report.as_ref().is_some_and(|report| report.supported >= ClusterVersion::V4)
         && let Some(freshness) = connection.freshness().await?
     {
-        let loading = || Loading { keys: learner.keys, advice: embedded(&how_to_finish(freshness.lineage)) };
+        let loading = || Loading { keys: learner.keys, advice: how_to_finish(freshness.lineage) };
         progress = Some((freshness.applied, freshness.stage.is_some_and(Stage::is_loading).then(loading)));
     }
 
@@ -367,7 +367,7 @@ impl Display for Overview {
             &self.diagnosis,
             &format_args!("{}{unhealthy}{warning}{stalls}{loading}", self.versions),
         )?;
-        writeln!(f, "\nverdict    {}", verdict(&self.assessment, self.status.is_nothing_running()))
+        writeln!(f, "\nverdict    {}", verdict(&self.assessment))
     }
 }
 
@@ -413,11 +413,7 @@ mod tests {
             loading: None,
             assessment: Assessment::default(),
         };
-        let without_stalls = format!(
-            "{}\nverdict    {}\n",
-            overview.status,
-            verdict(&overview.assessment, overview.status.is_nothing_running())
-        );
+        let without_stalls = format!("{}\nverdict    {}\n", overview.status, verdict(&overview.assessment));
         assert_eq!(overview.to_string(), without_stalls);
         overview.stalls.insert("l2".into(), StallReport::new("name", "the reason"));
         assert_eq!(

@@ -237,6 +237,13 @@ pub fn is_loopback(address: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
+/// Whether a connection to `address` that has failed with `error` proves that nothing runs there.
+/// On the way to another host, a firewall may have refused the connection instead.
+#[doc(hidden)]
+pub fn is_vacant(address: &str, error: std::io::ErrorKind) -> bool {
+    is_loopback(address) && error == std::io::ErrorKind::ConnectionRefused
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

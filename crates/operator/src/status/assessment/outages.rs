@@ -74,7 +74,7 @@ fn no_cluster(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
     if table.processes.iter().all(|process| !process.up) {
         let first = table.processes.first()?;
         let why = first.trouble.as_deref().unwrap_or("no answer");
-        if table.is_nothing_running() {
+        if facts.is_stopped {
             let text = format!(
                 "nothing is running at the addresses in the cluster file ({} at {}: {why})",
                 first.id, first.address
@@ -136,7 +136,7 @@ fn regain_quorum(facts: &Facts, lacking: usize) -> String {
         all if all >= names.len() => join_names(&names, "and"),
         some => format!("{some} of {}", join_names(&names, "and")),
     };
-    format!("start {start}; if that data is lost permanently, {recover}")
+    format!("start {start}; if lost disks make that impossible, {recover}")
 }
 
 /// Finds the reason why writes fail although a quorum can vote. A write needs a leader that reaches

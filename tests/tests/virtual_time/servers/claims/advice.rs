@@ -55,7 +55,7 @@ fn without_a_quorum_a_replacement_is_advised_only_after_the_advised_start() {
         let emptied = lose_disk(&mut fleet, "a3");
         fleet.restart(emptied);
         let text = status_text(&fleet).await;
-        assert!(text.contains("start a2; if that data is lost") && !text.contains("--replace"), "{text}");
+        assert!(text.contains("start a2; if lost disks make that") && !text.contains("--replace"), "{text}");
 
         fleet.restart(stopped);
         let text = status_text(&fleet).await;
