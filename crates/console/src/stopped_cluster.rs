@@ -5,12 +5,11 @@
 //! local cluster's identity is its data directory, and the cluster is running only while a process
 //! holds a lock there.
 
-use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use synod_protocol::cluster::is_loopback;
+use synod_protocol::cluster::{is_loopback, is_vacant};
 use synod_protocol::{Cluster, NodeId};
 
 use crate::local_cluster::{EXAMPLE, FILE, directory, is_running, server_directory, surrounding_clone};
@@ -20,13 +19,30 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A local cluster that isn't running.
 #[derive(Debug, thiserror::Error)]
-#[error("the local cluster in {} is stopped{}", .directory.display(), advice(.start, .taken.as_deref()))]
-pub struct Stopped {
-    directory: PathBuf,
-    /// The command that starts the cluster.
-    start: String,
-    /// An address of the cluster at which another program is listening.
-    taken: Option<String>,
+#[error(transparent)]
+pub struct Stopped(Finding);
+
+/// What is known about a stopped cluster. `start` is the command that starts it.
+#[derive(Debug, thiserror::Error)]
+enum Finding {
+    #[error("the local cluster in {} is stopped\nhint: start it with `{start}`", .directory.display())]
+    Idle { directory: PathBuf, start: String },
+    #[error(
+        "the local cluster in {} is stopped, and another program is listening at its address {address}; \
+         nothing was done\n\
+         hint: stop that program and run `{start}`, or use the other cluster with `--endpoints {address}`",
+        .directory.display()
+    )]
+    Displaced { directory: PathBuf, start: String, address: String },
+    /// Daemons that were started by hand from the example file form another cluster than the
+    /// supervisor's, and leave no record of their directories. The user may mean either cluster.
+    #[error(
+        "the local cluster of {} is stopped\n\
+         hint: if you started its daemons by hand, start them again with the same --data-dir; if you \
+         used the supervisor, which has its own data, start it with `{start}`",
+        .file.display()
+    )]
+    Example { file: PathBuf, start: String },
 }
 
 impl Stopped {
@@ -54,11 +70,12 @@ impl Stopped {
             return Ok(None);
         }
 
-        let stopped = Stopped { start: start_command(&directory), directory, taken };
-        if !may_wait || stopped.taken.is_some() {
-            return Err(stopped);
+        let start = start_command(&directory);
+        match taken {
+            Some(address) => Err(Stopped(Finding::Displaced { directory, start, address })),
+            None if may_wait => Ok(Some(Stopped(Finding::Idle { directory, start }))),
+            None => Err(Stopped(Finding::Idle { directory, start })),
         }
-        Ok(Some(stopped))
     }
 
     /// Checks the repository's example file, whose cluster has its data in one of the supervisor's
@@ -76,13 +93,13 @@ impl Stopped {
         let parents = built.into_iter().chain(others);
         let directories = Vec::from_iter(parents.flat_map(|it| it.join(&cluster.name).canonicalize()));
 
-        let directory = directories.iter().find(|it| member_locks(it).next().is_some())?.clone();
+        let directory = directories.iter().find(|it| member_locks(it).next().is_some())?;
         if directories.iter().any(|it| is_in_use(it)) || !is_nothing_running(cluster) {
             return None;
         }
         let start =
             format!("synod-supervisor up --cluster {} --data-dir {}", file.display(), directory.display());
-        Some(Stopped { directory, start, taken: None })
+        Some(Stopped(Finding::Example { file, start }))
     }
 }
 
@@ -94,23 +111,15 @@ pub(crate) fn stopped_example(read: impl FnOnce(&Path) -> Option<Cluster>) -> Op
 
 /// Whether all members are on this host, and each of their addresses refuses connections.
 pub fn is_nothing_running(cluster: &Cluster) -> bool {
-    let refuses = |socket| {
-        TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT)
-            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
-    };
     cluster.nodes().all(|(_, address)| {
+        let refuses = |socket| {
+            TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT)
+                .is_err_and(|error| is_vacant(address, error.kind()))
+        };
+
+        // Don't connect to other hosts, whose answer would prove nothing.
         is_loopback(address) && address.to_socket_addrs().is_ok_and(|mut sockets| sockets.all(refuses))
     })
-}
-
-fn advice(start: &str, taken: Option<&str>) -> String {
-    match taken {
-        None => format!("\nhint: start it with `{start}`"),
-        Some(address) => format!(
-            ", and another program is listening at its address {address}; nothing was done\n\
-             hint: stop that program and run `{start}`, or use the other cluster with `--endpoints {address}`"
-        ),
-    }
 }
 
 /// The directory of `file`, if that is a cluster file which the supervisor or `synod-server` has

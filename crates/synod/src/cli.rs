@@ -208,7 +208,11 @@ pub(crate) fn run() -> ExitCode {
             arguments.cluster.cluster.is_some() || command.as_ref().is_some_and(Command::outlasts_outages);
         match Stopped::check(file, &invocation.cluster, may_wait) {
             Ok(None) => {}
-            Ok(Some(stopped)) => eprintln!("warning: {stopped}"),
+            Ok(Some(stopped)) => {
+                eprintln!("warning: {stopped}");
+                // At a prompt, the warning may be long past when a request fails.
+                invocation.has_warned_stopped = command.is_some();
+            }
             Err(stopped) => {
                 fail("synod", &stopped);
                 return Exit::NoQuorum.into();
@@ -260,7 +264,7 @@ impl Command {
 
         match self.dispatch(invocation).await {
             Err(error) if needs_cause && is_timeout(&error) => {
-                match Outage::find(&invocation.cluster).await {
+                match Outage::find(&invocation.cluster, invocation.has_warned_stopped).await {
                     Some(outage) => Err(error.context(outage)),
                     None => Err(error),
                 }

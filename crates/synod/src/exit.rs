@@ -93,10 +93,11 @@ fn describe_timeout(error: &anyhow::Error) -> Option<String> {
                 ));
             }
             (Some(CallError::Failed(Failure::NoQuorum { .. })), Some(outage)) => {
-                return Some(format!(
-                    "{context}the request timed out and had no effect: {outage}\nhint: {}, then try again",
-                    outage.remedy
-                ));
+                let failure = format!("{context}the request timed out and had no effect");
+                if outage.is_reported {
+                    return Some(failure);
+                }
+                return Some(format!("{failure}: {outage}\nhint: {}, then try again", outage.remedy));
             }
             _ => {}
         }

@@ -39,6 +39,8 @@ pub(crate) struct Invocation {
     /// commands share this client and its session.
     client: OnceCell<Client>,
     pub(crate) source: Source,
+    /// Whether a warning has told the user that the cluster is stopped, and how to start it.
+    pub(crate) has_warned_stopped: bool,
 }
 
 impl Invocation {
@@ -50,7 +52,15 @@ impl Invocation {
         deadline: Duration,
     ) -> Invocation {
         let cluster = ScopedCluster::of(&cluster).affiliated();
-        Invocation { cluster, settings, file, deadline, client: OnceCell::new(), source: Source::Arguments }
+        Invocation {
+            cluster,
+            settings,
+            file,
+            deadline,
+            client: OnceCell::new(),
+            source: Source::Arguments,
+            has_warned_stopped: false,
+        }
     }
 
     pub(crate) fn client(&self) -> Client {

@@ -14,22 +14,25 @@ use synod_protocol::{Cluster, NodeId};
 /// How long a member may take to answer. It is short, because it delays the error message.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The members whose absence keeps the cluster from serving.
+/// The missing members or missing data that keep the cluster from serving.
 #[derive(Debug, thiserror::Error)]
 #[error("{cause}")]
 pub(crate) struct Outage {
     cause: String,
     /// What the user can do about it.
     pub(crate) remedy: &'static str,
+    /// Whether a warning has already given the cause and the remedy.
+    pub(crate) is_reported: bool,
 }
 
 impl Outage {
-    /// Polls the members. Returns `None` if no absent members explain a timeout.
-    pub(crate) async fn find(file: &ScopedCluster) -> Option<Outage> {
+    /// Polls the members. Returns `None` if their state doesn't explain a timeout.
+    pub(crate) async fn find(file: &ScopedCluster, has_warned_stopped: bool) -> Option<Outage> {
         if is_nothing_running(file) {
             return Some(Outage {
                 cause: "nothing is running at the addresses in the cluster file".into(),
                 remedy: "start the cluster again the way it was started before, with the same data directories",
+                is_reported: has_warned_stopped,
             });
         }
 
@@ -46,11 +49,14 @@ impl Outage {
         let poller = cluster.poller_of_members(POLL_TIMEOUT);
         let replies = poller.once(|mut connection| async move { connection.status().await }).await;
 
-        let answering = replies.iter().filter(|(_, reply)| reply.is_ok()).map(|(node, _)| *node);
+        let statuses =
+            Vec::from_iter(replies.iter().filter_map(|(node, reply)| Some((*node, reply.as_ref().ok()?))));
+        let answering = statuses.iter().map(|(node, _)| *node);
         let has_leader = replies.iter().any(
             |(_, reply)| matches!(reply, Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading),
         );
         Outage::explain(&cluster, &Vec::from_iter(answering), has_leader)
+            .or_else(|| Outage::of_learner_data(&statuses))
     }
 
     fn explain(cluster: &Cluster, answering: &[NodeId], has_leader: bool) -> Option<Outage> {
@@ -69,6 +75,7 @@ impl Outage {
             return Some(Outage {
                 cause: format!("no proposer can be reached (no answer from {})", proposers.join(", ")),
                 remedy: "start or reconnect a proposer",
+                is_reported: false,
             });
         }
 
@@ -89,6 +96,36 @@ impl Outage {
                 "the cluster has no quorum ({up} of {count} acceptors answer, {needed} needed; no answer from {names})"
             ),
             remedy: "start or reconnect the missing acceptors",
+            is_reported: false,
+        })
+    }
+
+    /// Finds out whether all learners that answer are left behind: each needs slots that the
+    /// acceptors have discarded, and none is fetching a snapshot.
+    fn of_learner_data(statuses: &[(NodeId, &Status)]) -> Option<Outage> {
+        let floors = statuses.iter().filter_map(|(_, status)| match status {
+            Status::Acceptor(acceptor) => Some(acceptor.floor),
+            _ => None,
+        });
+        let floor = floors.max()?;
+
+        let mut names = Vec::new();
+        for (node, status) in statuses {
+            let Status::Learner(learner) = status else { continue };
+            if learner.applied.next() >= floor || learner.transfer.is_some() {
+                return None;
+            }
+            names.push(node.to_string());
+        }
+
+        (!names.is_empty()).then(|| Outage {
+            cause: format!(
+                "the learners that answer ({}) are empty or outdated, and the acceptors have discarded the \
+                 writes that they lack",
+                names.join(", ")
+            ),
+            remedy: "start each learner with the data directory that it had before (check --data-dir and mounts)",
+            is_reported: false,
         })
     }
 }
@@ -96,6 +133,8 @@ impl Outage {
 #[cfg(test)]
 mod tests {
     use synod_protocol::cluster::tables;
+    use synod_protocol::message::{AcceptorStatus, Formation, LearnerStatus};
+    use synod_protocol::{AcceptorId, Ballot, LearnerId, Slot};
 
     use super::*;
 
@@ -116,6 +155,50 @@ mod tests {
             assert_eq!(cause("db.test", answering, has_leader), None, "a firewall is taken for an outage");
         }
         assert!(cause("db.test", "l1", false).unwrap().starts_with("no proposer"));
+    }
+
+    #[test]
+    fn learners_that_all_lack_discarded_slots_are_an_outage() {
+        let acceptor = Status::Acceptor(AcceptorStatus {
+            formation: Formation::Empty,
+            promised: Ballot::NONE,
+            silent: false,
+            floor: Slot(10),
+            held: Slot(12),
+            highest: Slot(12),
+            full: false,
+        });
+        let learner = |applied| {
+            Status::Learner(LearnerStatus {
+                applied: Slot(applied),
+                known: Slot(applied),
+                chain: 255,
+                keys: 4,
+                bytes: 400,
+                sessions: 1,
+                waiting_reads: 0,
+                leader: Ballot::NONE,
+                synced: Slot(applied),
+                engine: "memory".into(),
+                full: false,
+                in_doubt: false,
+                transfer: None,
+                serving: None,
+                total: None,
+            })
+        };
+        let cause = |applied: [u64; 2]| {
+            let [first, second] = applied.map(learner);
+            let statuses = [
+                (AcceptorId(1).into(), &acceptor),
+                (LearnerId(1).into(), &first),
+                (LearnerId(2).into(), &second),
+            ];
+            Outage::of_learner_data(&statuses).map(|outage| outage.cause)
+        };
+
+        assert!(cause([0, 8]).unwrap().contains("(l1, l2) are empty or outdated"));
+        assert_eq!(cause([0, 9]), None);
     }
 
     #[test]

@@ -224,9 +224,11 @@ fn in_a_clone_commands_find_the_supervisor_only_while_it_runs() {
         printf '#!/bin/sh\nexit 1' >bin/cargo
         (cd deploy; ../scripts/supervisor.sh kill a1) | grep '4 of 5 acceptors'
         kill $!; wait $!
-        synod get greeting 2>&1 | grep 'start it with.*up --cluster .*deploy/local.toml --data-dir'
+        synod get greeting 2>&1 | grep 'by hand.*same --data-dir.*start it with.*up --cluster .*deploy/local.toml --data-dir'
         synod put a b --cluster deploy/local.toml --deadline-ms 1s >said 2>&1 && exit 1
         grep '^warning: the local cluster .* is stopped' said
+        [ "$(grep -c ^hint: said)" = 1 ]
+        grep -x 'synod: .*the request timed out and had no effect' said
         scripts/supervisor.sh chaos 2>&1 | grep 'many minutes.*--quick'
     ```"#;
     run("readme-clone", page);

@@ -68,7 +68,7 @@ pub(super) fn diagnose(
     // replies. So a silent proposer may be the leader. The client doesn't talk to acceptors, and so
     // can't tell which connection a silent learner lacks.
     let seen = if !leader.have_all_refused() || leader.may_have_accepted(links) {
-        "the learners didn't reply; they need a leader and a quorum of acceptors to serve requests"
+        "the learners didn't reply; to serve requests, they need their data, a leader and a quorum of acceptors"
     } else if proposers().all(|node| links.error(node).is_none()) {
         "the cluster has no leader, and needs a quorum of acceptors to elect one"
     } else {
