@@ -292,8 +292,7 @@ impl<B> FlatTxn<B> {
 pub fn first_tested_key(body: &[u8]) -> Option<&[u8]> {
     // A list is encoded as its length, followed by its items.
     type Start<'a> = (u64, Block, u64, &'a [u8]);
-    let ((blocks, _, conditions, key), _): (Start<'_>, usize) =
-        crate::codec::decode_borrowed_prefix(body).ok()?;
+    let ((blocks, _, conditions, key), _): (Start<'_>, usize) = codec::decode_borrowed_prefix(body).ok()?;
     (blocks == 1 && conditions > 0).then_some(key)
 }
 
@@ -327,7 +326,7 @@ mod tests {
 
     #[test]
     fn the_first_tested_key_is_found_in_the_encoding() {
-        let encoded = |txn: Txn| crate::codec::encode_opaque(&txn.flatten());
+        let encoded = |txn: Txn| codec::encode_opaque(&txn.flatten());
         let guarded = Txn::new().when(KeyRange::one("guard"), Predicate::ABSENT).then(put("k"));
 
         assert_eq!(first_tested_key(&encoded(guarded)), Some(&b"guard"[..]));
