@@ -230,6 +230,6 @@ fn members_come_and_go_among_crashes_and_cuts() {
                 );
             }
         }
-        world.all.iter().for_each(Etcd::kill);
+        world.all.iter().for_each(|member| member.kill());
     });
 }

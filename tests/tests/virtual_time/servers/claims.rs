@@ -66,7 +66,8 @@ fn some<T>(items: impl IntoIterator<Item = T>, count: usize) -> Vec<T> {
 }
 
 fn cut(fleet: &Fleet, from: usize, to: usize) {
-    fleet.processes[from].host.change_route(&fleet.processes[to].host, |route| route.is_cut = true);
+    let [from, to] = [from, to].map(|index| &fleet.processes[index].machine.host);
+    from.change_route(to, |route| route.is_cut = true);
 }
 
 fn partition(fleet: &Fleet, side: &[usize]) {
@@ -87,7 +88,7 @@ fn running(fleet: &Fleet, prefix: &str) -> Vec<usize> {
 
 /// Restarts a process that can't resolve the name of `node`.
 fn restart_without_name(fleet: &mut Fleet, index: usize, node: NodeId) {
-    fleet.processes[index].host.set_failing_names([fleet.layout.name(node)].into());
+    fleet.processes[index].machine.host.set_failing_names([fleet.layout.name(node)].into());
     fleet.restart(index);
 }
 
@@ -137,7 +138,7 @@ async fn overview_from_afar(fleet: &Fleet) -> Overview {
     let count = 1 + below(up.len().max(2) - 1);
     for index in some(up, count) {
         info!(roles = ?fleet.processes[index].roles, "the observer doesn't reach");
-        observer.change_route(&fleet.processes[index].host, |route| route.is_cut = true);
+        observer.change_route(&fleet.processes[index].machine.host, |route| route.is_cut = true);
     }
 
     let file = fleet.file.clone();

@@ -163,7 +163,7 @@ fn s12_even_without_a_quorum_a_copy_does_not_displace_a_member_that_runs() {
         let [first, second, .., other] = &all;
         found(&all[..4], "").await;
         sleep(2 * SECOND).await;
-        all[2..4].iter().for_each(Etcd::kill);
+        all[2..4].iter().for_each(|member| member.kill());
 
         copy(&second.directory(), &other.directory());
         other.restart("");
@@ -339,7 +339,7 @@ fn no_write_meets_the_old_quota_at_a_member_that_has_opened_its_ports_without_a_
             let lease = early.call("lease/grant", json!({"TTL": 600})).await["ID"].clone();
             let client = synod_client::Client::connect(early.file(), Default::default());
             client.limit_total_bytes(1).await.unwrap();
-            all.iter().for_each(Etcd::kill);
+            all.iter().for_each(|member| member.kill());
             early.restart(flags);
             sleep(9 * SECOND).await;
 

@@ -4,59 +4,41 @@
 use std::time::Duration;
 
 use serde_json::json;
-use synod_gateway::composition::{self, RolePlan, ServerPlan};
-use synod_protocol::cluster::{Settings, tables};
+use synod_protocol::cluster::tables;
 use synod_protocol::{Cluster, ClusterVersion, NodeId};
 use tokio::time::sleep;
 
 use super::etcds::{Etcd, hosts};
-use super::{Running, until};
+use super::machine::{index_of, role_plan, server_plan};
+use super::until;
 use crate::for_seeds;
 
-fn member_of(members: &[Etcd], node: NodeId) -> &Etcd {
-    &members[node.to_string()[1..].parse::<usize>().unwrap() - 1]
-}
-
 /// Runs the roles and an ordinary gateway of each member, as that release did.
-fn start_as_before(members: &[Etcd]) -> (Cluster, Vec<Running>) {
+fn start_as_before(members: &[Etcd]) -> Cluster {
     let address = |node| {
         let second = match node {
             NodeId::Acceptor(_) => 65,
             NodeId::Proposer(_) => 129,
             _ => 193,
         };
-        member_of(members, node).peer_url().replace("http://127.1.", &format!("127.{second}."))
+        members[index_of(node)].peer_url().replace("http://127.1.", &format!("127.{second}."))
     };
     let text =
         format!("name = \"like-etcd\"\n[limits]\nvalue_bytes = 1572864\n{}", tables((3, 3, 3), address));
     let mut cluster = Cluster::parse(&text, &[]).unwrap();
     cluster.tuning.segment_bytes = 65_536;
-    let start = |member: &Etcd| {
+    for (index, member) in members.iter().enumerate() {
         std::fs::create_dir_all(member.directory()).unwrap();
         std::fs::write(member.directory().join("cluster.toml"), &text).unwrap();
-        let own = cluster.nodes().filter(|(node, _)| member_of(members, *node).name == member.name);
-        let mut plan = ServerPlan {
-            cluster: cluster.clone(),
-            settings: Settings::default(),
-            roles: own
-                .map(|(node, at)| RolePlan {
-                    node,
-                    listen: at.into(),
-                    directory: member.directory().join(node.to_string()),
-                })
-                .collect(),
-            engine: member.engine,
-            gateway: Some(member.address()),
-            gateway_settings: Default::default(),
-            is_new_cluster: true,
-        };
+        let own = cluster.nodes().filter(|(node, _)| index_of(*node) == index);
+        let roles = own.map(|(node, listen)| role_plan(node, listen, &member.directory()));
+        let mut plan = server_plan(cluster.clone(), roles, member.engine, Some(member.address()));
         plan.settings.initial_cluster_version = ClusterVersion::V3;
         plan.gateway_settings.name = Some(member.name.clone());
         plan.gateway_settings.peer_urls = vec![member.peer_url()];
-        Running::start(&member.host, |stop| composition::serve(plan, stop))
-    };
-    let running = members.iter().map(start).collect();
-    (cluster, running)
+        member.serve(plan);
+    }
+    cluster
 }
 
 #[test]
@@ -64,12 +46,12 @@ fn members_of_an_earlier_release_keep_their_ids_and_change_once_upgraded() {
     for_seeds(async || {
         let all = hosts::<4>();
         let (old, new) = (&all[..3], &all[3]);
-        let (cluster, mut running) = start_as_before(old);
+        let cluster = start_as_before(old);
         until("three members", async || old[0].members().await.len() == 3).await;
         old[0].put("a", "kept").await;
         let before = old[0].members().await;
-        for (member, running) in old.iter().zip(&mut running) {
-            running.terminate().await;
+        for member in old {
+            member.terminate().await;
             member.start_new(old, "");
             member.ready().await;
             assert_eq!(member.get("a").await, "kept");

@@ -2,20 +2,21 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use synod_gateway::composition::Engine;
 use synod_gateway::like_etcd::{self, MemberConfig};
-use synod_link::host::Host;
 use synod_protocol::Cluster;
 use tokio::time::timeout;
 
-use super::{Running, pace, page, request, until};
+use super::machine::Machine;
+use super::{pace, page, request, until};
 use crate::json::{request_text, strip};
 use crate::parameters::Engines;
-use crate::seeds::{folder, log_of};
+use crate::seeds::folder;
 
 /// How long kubeadm waits for one call.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,14 +26,21 @@ pub(super) const SEGMENT_BYTES: u64 = 65_536;
 
 pub(super) struct Etcd {
     pub(super) name: String,
-    pub(super) host: Host,
+    pub(super) machine: Machine,
     pub(super) segment_bytes: Cell<u64>,
     /// Further variables of its next starts.
     pub(super) tuning: Cell<&'static [(&'static str, &'static str)]>,
     pub(super) engine: Engine,
     /// The flags of the last start, beyond its name and addresses.
     flags: RefCell<String>,
-    running: RefCell<Option<Running>>,
+}
+
+impl Deref for Etcd {
+    type Target = Machine;
+
+    fn deref(&self) -> &Machine {
+        &self.machine
+    }
 }
 
 pub(super) fn hosts<const N: usize>() -> [Etcd; N] {
@@ -44,12 +52,11 @@ pub(super) fn hosts<const N: usize>() -> [Etcd; N] {
 pub(super) fn hosts_of<const N: usize>(engines: Engines) -> [Etcd; N] {
     std::array::from_fn(|index| Etcd {
         name: format!("m{}", index + 1),
-        host: Host::add(),
+        machine: Machine::add(),
         segment_bytes: SEGMENT_BYTES.into(),
         tuning: Cell::default(),
         engine: engines.of(index as u16 + 1),
         flags: RefCell::default(),
-        running: RefCell::default(),
     })
 }
 
@@ -103,7 +110,6 @@ impl Etcd {
 
     /// Kills it if it runs, and starts it with these further flags.
     pub(super) fn restart(&self, more: &str) {
-        self.kill();
         let line = format!(
             "--name {} --listen-peer-urls {} --listen-client-urls http://{} {} {} {more} --data-dir",
             self.name,
@@ -120,42 +126,12 @@ impl Etcd {
             variables.insert("SYNOD_ENGINE".into(), "disk".into());
         }
         variables.extend(self.tuning.get().iter().map(|(name, value)| (name.to_string(), value.to_string())));
-        let config = MemberConfig::read(&arguments, &variables).unwrap();
-        let running = Running::start(&self.host, |stop| like_etcd::run(config, stop));
-        self.running.replace(Some(running));
-    }
-
-    pub(super) fn kill(&self) {
-        assert!(!self.host.has_panicked(), "{} has panicked", self.name);
-        self.host.crash();
-        self.running.take();
+        self.run(|stop| like_etcd::run(MemberConfig::read(&arguments, &variables).unwrap(), stop));
     }
 
     pub(super) fn wipe(&self) {
         self.kill();
         let _may_be_absent = std::fs::remove_dir_all(self.directory());
-    }
-
-    /// Whether it was started, and not killed.
-    pub(super) fn is_started(&self) -> bool {
-        self.running.borrow().is_some()
-    }
-
-    /// The error with which it has ended by itself, if it has.
-    pub(super) fn error(&self) -> Option<String> {
-        self.running.borrow().as_ref()?.end.borrow().clone()
-    }
-
-    pub(super) fn exit_code(&self) -> Option<u8> {
-        self.running.borrow().as_ref()?.exit_code()
-    }
-
-    pub(super) async fn terminate(&self) {
-        self.running.take().unwrap().terminate().await;
-    }
-
-    pub(super) async fn ended(&self) -> String {
-        self.running.take().unwrap().ended().await
     }
 
     pub(super) async fn ready(&self) {
@@ -168,10 +144,6 @@ impl Etcd {
 
     pub(super) async fn is_healthy(&self) -> bool {
         page(&self.address(), "/health").await.0 == 200
-    }
-
-    pub(super) fn log(&self) -> String {
-        log_of(self.host.address())
     }
 
     /// The cluster file that it keeps for the `synod` command.

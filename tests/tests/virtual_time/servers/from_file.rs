@@ -3,8 +3,6 @@
 use std::time::{Duration, SystemTime};
 
 use synod_client::{Client, Endpoints, Options};
-use synod_gateway::composition::{self, RolePlan, ServerPlan};
-use synod_link::host::Host;
 use synod_operator::membership::{Edit, reconfigure};
 use synod_operator::{certificates, current_leader, rpc};
 use synod_protocol::cluster::{Protection, tables};
@@ -12,54 +10,50 @@ use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::{AcceptorId, Cluster, LearnerId, ProposerId};
 use tokio::time::sleep;
 
-use super::{Running, page, until};
+use super::machine::{Machine, index_of, role_plan, server_plan};
+use super::{page, until};
+use crate::daemons::copy;
 use crate::for_seeds;
 use crate::parameters::{Engines, has_tls};
-use crate::seeds::{folder, for_several_seeds, log_of};
+use crate::seeds::{folder, for_several_seeds};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Three hosts, with or without TLS.
 struct Hosts {
-    hosts: [Host; 3],
+    servers: [Machine; 3],
     cluster: Cluster,
 }
 
 impl Hosts {
     fn new() -> Hosts {
-        let hosts = [(); 3].map(|()| Host::add());
-        let index = |node: synod_protocol::NodeId| node.to_string()[1..].parse::<usize>().unwrap() - 1;
-        let tables = tables((3, 3, 3), |node| format!("{}:7101", hosts[index(node)].address()));
+        let servers = [(); 3].map(|()| Machine::add());
+        let tables = tables((3, 3, 3), |node| format!("{}:7101", servers[index_of(node)].host.address()));
         let mut cluster =
             Cluster::parse(&format!("name = 'x'\n[tuning]\nsegment_bytes = 65536\n{tables}"), &[]).unwrap();
         if has_tls() {
             certificates::make(&cluster, &folder().join("keys"), SystemTime::now()).unwrap();
             cluster.protection = Protection::Tls(folder().join("keys"));
         }
-        Hosts { hosts, cluster }
+        Hosts { servers, cluster }
     }
 
     fn address(&self, id: u16) -> &str {
         &self.cluster.acceptors[&AcceptorId(id)]
     }
 
-    fn start(&self, id: u16) -> Running {
-        let own = self.cluster.nodes().filter(|(_, address)| *address == self.address(id));
-        let roles = own.map(|(node, listen)| RolePlan {
-            node,
-            listen: listen.into(),
-            directory: folder().join(node.to_string()),
-        });
-        let plan = ServerPlan {
-            cluster: self.cluster.clone(),
-            settings: Default::default(),
-            roles: roles.collect(),
-            engine: Engines::side_by_side().of(id),
-            gateway: Some(self.address(id).replace(":7101", ":2379")),
-            gateway_settings: Default::default(),
-            is_new_cluster: true,
-        };
-        Running::start(&self.hosts[usize::from(id) - 1], |stop| composition::serve(plan, stop))
+    fn server(&self, id: u16) -> &Machine {
+        &self.servers[usize::from(id) - 1]
+    }
+
+    fn start(&self, ids: &[u16]) {
+        for &id in ids {
+            let own = self.cluster.nodes().filter(|(_, address)| *address == self.address(id));
+            let roles = own.map(|(node, listen)| role_plan(node, listen, &folder()));
+            let engine = Engines::side_by_side().of(id);
+            let gateway = self.address(id).replace(":7101", ":2379");
+            self.server(id).serve(server_plan(self.cluster.clone(), roles, engine, Some(gateway)));
+        }
     }
 
     async fn formation(&self, id: u16) -> Formation {
@@ -75,19 +69,19 @@ impl Hosts {
 fn s12_servers_form_only_when_all_answer_and_none_is_open() {
     for_several_seeds(2, async || {
         let hosts = Hosts::new();
-        let mut servers = vec![hosts.start(1), hosts.start(2)];
+        hosts.start(&[1, 2]);
         sleep(TIMEOUT).await;
         assert_eq!(hosts.formation(1).await, Formation::Empty, "a majority forms nothing");
-        servers.push(hosts.start(3));
+        hosts.start(&[3]);
         let seed = Endpoints::new([hosts.address(2)]).protection(hosts.cluster.protection.clone());
         Client::connect_to(seed).await.unwrap().put("a", "kept").await.unwrap();
 
         // First the third acceptor shows that a cluster exists, and then only the learners do.
         for wiped in [1..=2, 3..=3] {
             for id in wiped {
-                servers[usize::from(id) - 1].terminate().await;
+                hosts.server(id).terminate().await;
                 std::fs::remove_dir_all(folder().join(format!("a{id}"))).unwrap();
-                servers[usize::from(id) - 1] = hosts.start(id);
+                hosts.start(&[id]);
             }
             sleep(TIMEOUT / 4).await;
             assert_eq!(hosts.formation(1).await, Formation::Empty, "S12: an empty acceptor was prepared");
@@ -99,7 +93,7 @@ fn s12_servers_form_only_when_all_answer_and_none_is_open() {
 fn a_role_stops_alone_and_the_server_ends_with_the_last() {
     for_seeds(async || {
         let hosts = Hosts::new();
-        let mut servers = [1, 2, 3].map(|id| hosts.start(id));
+        hosts.start(&[1, 2, 3]);
         let client = hosts.client();
         client.put("a", "1").await.unwrap();
         until("readiness", async || page(hosts.address(3), "/readyz").await.0 == 200).await;
@@ -120,11 +114,11 @@ fn a_role_stops_alone_and_the_server_ends_with_the_last() {
         }
         assert_eq!(metrics.matches("# TYPE synod_info ").count(), 1);
 
-        hosts.hosts[0].crash();
+        hosts.server(1).kill();
         client.put("a", "needs a3").await.unwrap();
-        servers[0] = hosts.start(1);
+        hosts.start(&[1]);
         remove(vec![AcceptorId(3).into(), ProposerId(3).into()]).await;
-        assert!(servers[2].ended().await.contains("M10"));
+        assert!(hosts.server(3).ended().await.contains("M10"));
     });
 }
 
@@ -132,23 +126,23 @@ fn a_role_stops_alone_and_the_server_ends_with_the_last() {
 fn s12_an_acceptor_that_was_rolled_back_stays_stopped_without_its_witnesses() {
     for_seeds(async || {
         let hosts = Hosts::new();
-        let mut servers = [1, 2, 3].map(|id| hosts.start(id));
+        hosts.start(&[1, 2, 3]);
         let client = hosts.client();
         client.put("a", "1").await.unwrap();
-        servers[1].terminate().await;
-        let [own, copy] = ["a3", "copy"].map(|name| folder().join(name));
-        assert!(std::process::Command::new("cp").arg("-a").args([&own, &copy]).status().unwrap().success());
+        hosts.server(2).terminate().await;
+        let [own, old] = ["a3", "copy"].map(|name| folder().join(name));
+        copy(&own, &old);
         for _ in 0..10 {
             client.put("a", "2").await.unwrap();
         }
         sleep(TIMEOUT / 4).await;
-        servers[2].terminate().await;
-        std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(copy, own)).unwrap();
+        hosts.server(3).terminate().await;
+        std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(old, own)).unwrap();
         let is_stopped = async || page(hosts.address(3), "/readyz").await.1.contains("S12");
-        servers[2] = hosts.start(3);
+        hosts.start(&[3]);
         until("the verdict", is_stopped).await;
-        hosts.hosts.iter().for_each(Host::crash);
-        servers[2] = hosts.start(3);
+        hosts.servers.iter().for_each(Machine::kill);
+        hosts.start(&[3]);
         until("the same verdict", is_stopped).await;
     });
 }
@@ -157,12 +151,12 @@ fn s12_an_acceptor_that_was_rolled_back_stays_stopped_without_its_witnesses() {
 fn a_server_that_stops_hands_the_lead_over() {
     for_seeds(async || {
         let hosts = Hosts::new();
-        let mut servers = [1, 2, 3].map(|id| hosts.start(id));
+        hosts.start(&[1, 2, 3]);
         hosts.client().put("a", "1").await.unwrap();
         sleep(TIMEOUT / 4).await;
-        let leader = usize::from(current_leader(&hosts.cluster).await.unwrap().0) - 1;
-        servers[leader].terminate().await;
-        let log = log_of(hosts.hosts[leader].address());
+        let leader = hosts.server(current_leader(&hosts.cluster).await.unwrap().0);
+        leader.terminate().await;
+        let log = leader.log();
         assert!(log.contains("handing over the leadership"), "{log}");
         until("a successor", async || current_leader(&hosts.cluster).await.is_some()).await;
     });

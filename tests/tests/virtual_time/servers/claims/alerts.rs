@@ -196,7 +196,7 @@ fn is_needed(line: &str) -> bool {
 
 async fn scrape(fleet: &Fleet, index: usize) -> Option<String> {
     let port = if fleet.layout == Layout::Etcd { 2379 } else { 7101 };
-    let address = format!("{}:{port}", fleet.processes[index].host.address());
+    let address = format!("{}:{port}", fleet.processes[index].machine.host.address());
     let (code, text) = timeout(Duration::from_secs(10), page(&address, "/metrics")).await.ok()?;
     (code == 200).then_some(text)
 }

@@ -7,22 +7,21 @@ use std::time::Duration;
 use clap::Parser;
 use futures::FutureExt;
 use synod_client::{Client, Options};
-use synod_daemon::{Arguments, RoleKind, Setup};
+use synod_daemon::{Arguments, RoleKind};
 use synod_gateway::composition::{
     Directories, Engine, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan, serve_found_roles,
 };
-use synod_link::host::{self, Host};
+use synod_link::host;
 use synod_operator::membership::{Edit, MemberAddress, current_cluster, reconfigure};
-use synod_proposer::{Config, Proposer};
 use synod_protocol::cluster::{Protection, tables};
-use synod_protocol::role::NothingToPersist;
-use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
+use synod_protocol::{Cluster, NodeId};
 
 use super::files;
 use crate::parameters::Engines;
 use crate::seeds::folder;
 use crate::servers::etcds::{Etcd, found, hosts_of};
-use crate::servers::{Running, page};
+use crate::servers::machine::{Machine, open_daemon, role_plan, roles_of, server_plan};
+use crate::servers::page;
 
 /// Longer than the manual allows for service to resume.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -40,7 +39,7 @@ pub(super) enum Layout {
 
 /// A daemon or a server.
 pub(super) struct Process {
-    pub(super) host: Host,
+    pub(super) machine: Machine,
     pub(super) roles: Vec<NodeId>,
     /// The id of its roles.
     number: u16,
@@ -48,7 +47,6 @@ pub(super) struct Process {
     pub(super) file: Cluster,
     /// The text that an operator has put into its cluster file, which then replaces `file`.
     edited: Option<String>,
-    running: Option<Running>,
 }
 
 pub(super) struct Fleet {
@@ -64,10 +62,6 @@ pub(super) struct Fleet {
 struct DaemonFlags {
     #[command(flatten)]
     arguments: Arguments,
-}
-
-fn roles(number: u16) -> [NodeId; 3] {
-    [AcceptorId(number).into(), ProposerId(number).into(), LearnerId(number).into()]
 }
 
 impl Layout {
@@ -136,16 +130,15 @@ impl Fleet {
 
     fn install(&mut self, number: u16, file: &Cluster) {
         let is_daemon = self.layout == Layout::Daemons;
-        for roles in roles(number).chunks(if is_daemon { 1 } else { 3 }) {
-            let host = if is_daemon { Host::add() } else { self.etcd(number).host.clone() };
-            roles.iter().for_each(|node| host.add_name(&self.layout.name(*node)));
+        for roles in roles_of(number).chunks(if is_daemon { 1 } else { 3 }) {
+            let machine = if is_daemon { Machine::add() } else { self.etcd(number).machine.clone() };
+            roles.iter().for_each(|node| machine.host.add_name(&self.layout.name(*node)));
             self.processes.push(Process {
-                host,
+                machine,
                 roles: roles.into(),
                 number,
                 file: file.clone(),
                 edited: None,
-                running: None,
             });
         }
     }
@@ -169,7 +162,7 @@ impl Fleet {
             self.start_stopped();
             tokio::time::sleep(Duration::from_millis(100)).await;
             let add = numbers
-                .flat_map(roles)
+                .flat_map(roles_of)
                 .map(|node| MemberAddress { node, address: self.layout.address(node) });
             reconfigure(&self.file, &Edit { add: add.collect(), ..Edit::default() }, DEADLINE, |_| {})
                 .await
@@ -183,9 +176,8 @@ impl Fleet {
         if self.layout == Layout::Etcd {
             self.etcds[1].insist("remove", self.etcds[1].id_of(&self.etcds[0]).await).await;
         } else {
-            reconfigure(&self.file, &Edit { remove: roles(1).into(), ..Edit::default() }, DEADLINE, |_| {})
-                .await
-                .unwrap();
+            let edit = Edit { remove: roles_of(1).into(), ..Edit::default() };
+            reconfigure(&self.file, &edit, DEADLINE, |_| {}).await.unwrap();
         }
 
         while self.processes[0].number == 1 {
@@ -204,23 +196,16 @@ impl Fleet {
     }
 
     pub(super) fn is_running(&self, index: usize) -> bool {
-        let process = &self.processes[index];
-        let etcd = self.etcd(process.number);
-        process.running.as_ref().is_some_and(|it| it.end.borrow().is_none())
-            || (etcd.is_started() && etcd.error().is_none())
+        let machine = &self.processes[index].machine;
+        machine.is_started() && machine.error().is_none()
     }
 
     pub(super) fn kill(&mut self, index: usize) {
-        let process = &mut self.processes[index];
-        assert!(!process.host.has_panicked(), "{:?} has panicked", process.roles);
-        process.host.crash();
-        process.running = None;
-        self.etcd(self.processes[index].number).kill();
+        self.processes[index].machine.kill();
     }
 
     pub(super) fn restart(&mut self, index: usize) {
-        self.kill(index);
-        let Process { host, roles, number, file, edited, .. } = &self.processes[index];
+        let Process { machine, roles, number, file, edited } = &self.processes[index];
         if self.layout == Layout::Etcd {
             return self.etcd(*number).restart("");
         }
@@ -243,8 +228,7 @@ impl Fleet {
             let _check = flags.register_check();
             run_server(file, directory).await
         };
-        let running = Running::start(host, |_| run.boxed());
-        self.processes[index].running = Some(running);
+        machine.run(|_| run.boxed());
     }
 
     /// Writes a process's cluster file, and returns the flags with which a daemon would read it.
@@ -297,8 +281,8 @@ impl Fleet {
     /// Repairs the network, the name server, the disks and the files, and starts whatever is down.
     pub(super) fn repair(&mut self) {
         for index in self.indices() {
-            self.processes[index].host.mend_routes();
-            self.processes[index].host.set_failing_names(BTreeSet::new());
+            self.processes[index].machine.host.mend_routes();
+            self.processes[index].machine.host.set_failing_names(BTreeSet::new());
             self.set_disk_faults(index, "");
             if self.is_encrypted() {
                 files::trust_both(&self.processes[index].file);
@@ -319,7 +303,7 @@ impl Fleet {
         } else {
             (2379, "/health")
         };
-        page(&format!("{}:{port}", self.processes[index].host.address()), path).await.0 == 200
+        page(&format!("{}:{port}", self.processes[index].machine.host.address()), path).await.0 == 200
     }
 
     pub(super) async fn are_all_healthy(&self) -> bool {
@@ -348,16 +332,7 @@ async fn run_daemon(
     let listen = arguments.load(kind, &BTreeSet::new(), [])?.listen;
     let _check = arguments.register_check(kind, &BTreeSet::new());
 
-    let directory = parent.join(node.to_string());
-    let setup = Setup::embedded(node, file, Default::default(), listen);
-    let service = match node {
-        NodeId::Acceptor(_) => synod_acceptor::daemon::open(setup, &directory)?,
-        NodeId::Proposer(id) => {
-            let proposer = Proposer::new(Config::new(id, host::random(), &setup.cluster));
-            setup.service(proposer, NothingToPersist)
-        }
-        _ => synod_learner::daemon::open(setup, &directory, Engine::Memory)?,
-    };
+    let service = open_daemon(&file, role_plan(node, &listen, &parent), Engine::Memory)?;
     Ok(service.serve(std::future::pending()).await?)
 }
 
@@ -365,15 +340,7 @@ pub(super) async fn run_server(file: Cluster, data: PathBuf) -> anyhow::Result<(
     let directories = Directories { data: Some(data), ..Directories::default() };
     let finder = RoleFinder::new(file.clone(), Selection::default(), directories).await;
     let plan = move |HostRoles { roles, gateway }| {
-        Ok(ServerPlan {
-            cluster: file.clone(),
-            settings: Default::default(),
-            roles,
-            engine: Engine::Memory,
-            gateway,
-            gateway_settings: Default::default(),
-            is_new_cluster: false,
-        })
+        Ok(ServerPlan { is_new_cluster: false, ..server_plan(file.clone(), roles, Engine::Memory, gateway) })
     };
     serve_found_roles(finder, plan, std::future::pending().boxed()).await
 }

@@ -20,7 +20,8 @@ fn a_scrape_waits_for_no_trial_handshake() {
         let (_host, gateway) = start_gateway(&fleet).await;
 
         // A trial on this link takes longer than the gateway waits for a learner.
-        let [learner, acceptor] = ["l3", "a3"].map(|it| &fleet.processes[running(&fleet, it)[0]].host);
+        let [learner, acceptor] =
+            ["l3", "a3"].map(|it| &fleet.processes[running(&fleet, it)[0]].machine.host);
         learner.change_route(acceptor, |route| route.delay = Duration::from_secs(2));
         for _ in 0..2 {
             sleep(Duration::from_secs(3)).await;
@@ -55,7 +56,7 @@ fn slow_startup_checks_are_not_reported_as_passed() {
         until_healthy(&fleet).await;
 
         let slow = || sleep(Duration::from_secs(20)).map(|()| Ok(None)).boxed();
-        let check = fleet.processes[0].host.enter(|| StartupCheck::register(slow));
+        let check = fleet.processes[0].machine.host.enter(|| StartupCheck::register(slow));
         for _ in 0..2 {
             sleep(Duration::from_secs(3)).await;
             let text = overview(&fleet.file).await.to_string();

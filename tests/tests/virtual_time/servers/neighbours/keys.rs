@@ -7,11 +7,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, PKCS_ED25519};
-use synod_link::host::Host;
 use synod_link::{CA_FILE, GATEWAY, certified_name, holder};
 use synod_protocol::{ClientId, Cluster};
 
 use crate::seeds::folder;
+use crate::servers::machine::Machine;
 
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
@@ -34,10 +34,10 @@ impl Authority {
 }
 
 /// Writes the files that etcd's flags name.
-pub(super) fn make_for_peers(hosts: &BTreeMap<u16, Host>) {
+pub(super) fn make_for_peers(hosts: &BTreeMap<u16, Machine>) {
     let authority = Authority::create(&folder().join("ca.crt"));
-    for (id, host) in hosts {
-        let [certificate, key] = authority.issue(host.address().to_string());
+    for (id, machine) in hosts {
+        let [certificate, key] = authority.issue(machine.host.address().to_string());
         fs::write(folder().join(format!("{id}.crt")), certificate).unwrap();
         fs::write(folder().join(format!("{id}.key")), key).unwrap();
     }

@@ -1,6 +1,5 @@
 //! A few hosts, each of which runs a member of any cluster, always at the same ports.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -9,22 +8,20 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{join_all, pending};
 use serde_json::Value;
-use synod_daemon::Setup;
-use synod_gateway::composition::{self, Engine, RolePlan, ServerPlan};
+use synod_gateway::composition::{Engine, RolePlan, ServerPlan};
 use synod_gateway::like_etcd::{self, MemberConfig};
 use synod_link::Listener;
 use synod_link::host::{self, Host};
-use synod_proposer::{Config, Proposer};
 use synod_protocol::cluster::Protection;
-use synod_protocol::role::NothingToPersist;
 use synod_protocol::{Cluster, NodeId};
 use tokio::time::timeout;
 
-use super::super::{Running, request};
 use super::keys;
 use crate::json::{request_text, strip};
 use crate::parameters::Engines;
 use crate::seeds::folder;
+use crate::servers::machine::{Machine, open_daemon, role_plan, server_plan};
+use crate::servers::request;
 
 pub(super) const HOSTS: u16 = 5;
 pub(super) const PRODUCTION: &str = "production";
@@ -72,23 +69,15 @@ pub(super) struct Pool {
     /// Whether all hosts listen at 127.0.0.1, each at ports of its own. No other virtual address
     /// has a name.
     pub(super) is_on_localhost: bool,
-    hosts: BTreeMap<u16, Host>,
+    hosts: BTreeMap<u16, Machine>,
     /// Where each host's acceptor daemon runs behind a firewall, since a route has no ports.
-    shielded: BTreeMap<u16, Host>,
-    running: RefCell<BTreeMap<u16, Running>>,
+    shielded: BTreeMap<u16, Machine>,
 }
 
 impl Pool {
     pub(super) fn new(kind: Kind, has_tls: bool) -> Pool {
-        let hosts = (1..=HOSTS).map(|id| (id, Host::add())).collect();
-        let pool = Pool {
-            kind,
-            has_tls,
-            is_on_localhost: false,
-            hosts,
-            shielded: BTreeMap::new(),
-            running: RefCell::default(),
-        };
+        let hosts = (1..=HOSTS).map(|id| (id, Machine::add())).collect();
+        let pool = Pool { kind, has_tls, is_on_localhost: false, hosts, shielded: BTreeMap::new() };
         fs::create_dir_all(folder()).unwrap();
         if has_tls && kind == Kind::LikeEtcd {
             keys::make_for_peers(&pool.hosts);
@@ -101,19 +90,19 @@ impl Pool {
     /// Drops what `clients` sends to acceptor daemons that start from here on. A server has one
     /// port for all roles, which stays open.
     pub(super) fn add_firewall(&mut self, clients: &Host) {
-        self.shielded = (1..=HOSTS).map(|id| (id, Host::add())).collect();
+        self.shielded = (1..=HOSTS).map(|id| (id, Machine::add())).collect();
         for acceptor in self.shielded.values() {
-            clients.change_route(acceptor, |route| route.is_cut = true);
+            clients.change_route(&acceptor.host, |route| route.is_cut = true);
         }
     }
 
     pub(super) fn address(&self, host: u16, port: u16) -> String {
+        let own = self.hosts[&host].host.address();
         if self.is_on_localhost {
-            let rank =
-                self.hosts.values().filter(|other| other.address() < self.hosts[&host].address()).count();
+            let rank = self.hosts.values().filter(|other| other.host.address() < own).count();
             return format!("127.0.0.1:{}", usize::from(port) + rank);
         }
-        format!("{}:{port}", self.hosts[&host].address())
+        format!("{own}:{port}")
     }
 
     pub(super) fn peer_url(&self, host: u16) -> String {
@@ -147,29 +136,22 @@ impl Pool {
         self.kill(on);
         let cluster = self.file(unit.name, &unit.hosts);
         let [own, here] = [unit.id, on].map(|host| self.file(unit.name, &[host]));
-        let roles = Vec::from_iter(own.nodes().zip(here.nodes()).map(|((node, _), (_, listen))| RolePlan {
-            node,
-            listen: listen.into(),
-            directory: unit.directory.join(node.to_string()),
-        }));
+        let places = own.nodes().zip(here.nodes());
+        let roles = Vec::from_iter(places.map(|((node, _), (_, at))| role_plan(node, at, &unit.directory)));
         let engine = Engines::side_by_side().of(unit.id);
-        let running = Running::start(&self.hosts[&on], |stop| match self.kind {
-            Kind::Daemons => run_daemons(cluster, roles, engine, self.shielded.get(&on).cloned()).boxed(),
-            Kind::LikeEtcd => like_etcd::run(self.etcd_flags(unit, engine), stop),
-            Kind::Servers => {
-                let plan = ServerPlan {
-                    cluster,
-                    settings: Default::default(),
-                    roles,
-                    engine,
-                    gateway: self.has_gateways().then(|| self.address(on, 2379)),
-                    gateway_settings: Default::default(),
-                    is_new_cluster: unit.start == Start::Founder,
-                };
-                composition::serve(plan, stop)
+        let machine = &self.hosts[&on];
+        match self.kind {
+            Kind::Daemons => {
+                let shielded = self.shielded.get(&on).map(|it| it.host.clone());
+                machine.run(|_| run_daemons(cluster, roles, engine, shielded).boxed());
             }
-        });
-        self.running.borrow_mut().insert(on, running);
+            Kind::LikeEtcd => machine.run(|stop| like_etcd::run(self.etcd_flags(unit, engine), stop)),
+            Kind::Servers => {
+                let gateway = self.has_gateways().then(|| self.address(on, 2379));
+                let plan = server_plan(cluster, roles, engine, gateway);
+                machine.serve(ServerPlan { is_new_cluster: unit.start == Start::Founder, ..plan });
+            }
+        }
     }
 
     fn etcd_flags(&self, Unit { name, id, hosts, directory, start }: &Unit, engine: Engine) -> MemberConfig {
@@ -208,9 +190,6 @@ impl Pool {
 
     /// Gives two hosts each other's number. Each keeps its addresses and its processes.
     pub(super) fn swap_hosts(&mut self, one: u16, other: u16) {
-        let running = self.running.get_mut();
-        let swapped = [(one, other), (other, one)].map(|(from, to)| Some((to, running.remove(&from)?)));
-        running.extend(swapped.into_iter().flatten());
         for hosts in [&mut self.hosts, &mut self.shielded] {
             if let [Some(first), Some(second)] = [one, other].map(|id| hosts.get(&id).cloned()) {
                 hosts.extend([(one, second), (other, first)]);
@@ -219,31 +198,27 @@ impl Pool {
     }
 
     /// The virtual hosts that make up this one.
-    fn parts(&self, host: u16) -> impl Iterator<Item = &Host> {
+    fn parts(&self, host: u16) -> impl Iterator<Item = &Machine> {
         [&self.hosts[&host]].into_iter().chain(self.shielded.get(&host))
     }
 
     pub(super) fn set_paused(&self, hosts: &[u16], is_paused: bool) {
-        hosts.iter().flat_map(|host| self.parts(*host)).for_each(|part| part.set_paused(is_paused));
+        hosts.iter().flat_map(|host| self.parts(*host)).for_each(|part| part.host.set_paused(is_paused));
     }
 
     pub(super) fn kill(&self, host: u16) {
-        for part in self.parts(host) {
-            assert!(!part.has_panicked(), "host {host} has panicked");
-            part.crash();
-        }
-        self.running.borrow_mut().remove(&host);
+        self.parts(host).for_each(Machine::kill);
     }
 
     /// Cuts a host's power for good: it neither closes nor refuses a connection.
     pub(super) fn silence(&self, host: u16) {
-        self.parts(host).for_each(Host::isolate);
+        self.parts(host).for_each(|part| part.host.isolate());
         self.kill(host);
 
         // A port of 127.0.0.1 is behind the cut only while this host holds it.
         for port in [7101, 7201, 7301] {
             let address = self.address(host, port);
-            self.hosts[&host].spawn(async move {
+            self.hosts[&host].host.spawn(async move {
                 let _held = Listener::bind(&address).await.unwrap();
                 pending::<()>().await;
             });
@@ -252,11 +227,11 @@ impl Pool {
 
     /// The error with which all that ran on this host has ended by itself.
     pub(super) fn error(&self, host: u16) -> Option<String> {
-        self.running.borrow().get(&host)?.end.borrow().clone()
+        self.hosts[&host].error()
     }
 
     pub(super) fn log(&self, host: u16) -> String {
-        crate::seeds::log_of(self.hosts[&host].address())
+        self.hosts[&host].log()
     }
 }
 
@@ -266,29 +241,15 @@ async fn run_daemons(
     engine: Engine,
     shielded: Option<Host>,
 ) -> anyhow::Result<()> {
-    let run = |RolePlan { node, listen, directory }| {
-        let setup = Setup::embedded(node, cluster.clone(), Default::default(), listen);
-        let service = match node {
-            NodeId::Acceptor(_) => synod_acceptor::daemon::open(setup, &directory),
-            NodeId::Proposer(id) => {
-                Ok(setup.service(Proposer::new(Config::new(id, host::random(), &cluster)), NothingToPersist))
-            }
-            _ => synod_learner::daemon::open(setup, &directory, engine),
-        };
+    let run = |role: RolePlan| {
+        let node = role.node;
+        let service = open_daemon(&cluster, role, engine).unwrap();
         let host = match (node, &shielded) {
             (NodeId::Acceptor(_), Some(shielded)) => shielded.clone(),
             _ => Host::current(),
         };
-        (
-            node,
-            host.spawn(
-                service
-                    .unwrap()
-                    .serve(pending())
-                    .map(Result::unwrap_err)
-                    .inspect(|why| tracing::error!("has stopped: {why}")),
-            ),
-        )
+        let failure = service.serve(pending()).map(Result::unwrap_err);
+        (node, host.spawn(failure.inspect(|why| tracing::error!("has stopped: {why}"))))
     };
     // A proposer has no data, so it may begin with another cluster.
     let with_data = roles.into_iter().map(run).filter(|(node, _)| !matches!(node, NodeId::Proposer(_)));

@@ -1,22 +1,23 @@
 //! Servers with `heal_after`, from a cluster file or in etcd mode, behind one interface.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
 use synod_client::{Client, Options};
-use synod_gateway::composition::{self, RolePlan, ServerPlan};
+use synod_gateway::composition::ServerPlan;
 use synod_link::host;
 use synod_operator::membership::{Edit, MemberAddress, discover, reconfigure};
 use synod_protocol::cluster::{Protection, Settings, tables};
-use synod_protocol::{AcceptorId, Cluster, ClusterVersion, DiskId, LearnerId, NodeId, ProposerId};
+use synod_protocol::{AcceptorId, Cluster, ClusterVersion, DiskId, NodeId};
 use tokio::time::sleep;
 
 use crate::parameters::Engines;
 use crate::servers::etcds::{Etcd, hosts_of};
-use crate::servers::{Running, until};
+use crate::servers::machine::{index_of, role_plan, roles_of, server_plan};
+use crate::servers::until;
 
 pub(super) const HEAL_AFTER: Duration = Duration::from_secs(3);
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,7 +49,6 @@ pub(super) struct Group {
     /// The cluster file's text before its members.
     head: String,
     file: Cluster,
-    servers: [RefCell<Option<Running>>; SPARE + 1],
     writes: Cell<u32>,
 }
 
@@ -57,8 +57,7 @@ pub(super) fn acceptor(index: usize) -> AcceptorId {
 }
 
 pub(super) fn roles(index: usize) -> [NodeId; 3] {
-    let AcceptorId(id) = acceptor(index);
-    [AcceptorId(id).into(), ProposerId(id).into(), LearnerId(id).into()]
+    roles_of(acceptor(index).0)
 }
 
 fn peer_address(member: &Etcd) -> String {
@@ -66,9 +65,8 @@ fn peer_address(member: &Etcd) -> String {
 }
 
 fn cluster_file(head: &str, members: &[Etcd]) -> (Cluster, Settings) {
-    let index = |node: NodeId| node.to_string()[1..].parse::<usize>().unwrap() - 1;
     let size = members.len() as u16;
-    let text = format!("{head}{}", tables((size, size, size), |node| peer_address(&members[index(node)])));
+    let text = format!("{head}{}", tables((size, size, size), |node| peer_address(&members[index_of(node)])));
     let file = Cluster { protection: Protection::Insecure, ..Cluster::parse(&text, &[]).unwrap() };
     (file, Settings::parse(&text).unwrap())
 }
@@ -88,17 +86,7 @@ impl Group {
              [tuning]\nsegment_bytes = 65536\n"
         );
         let (file, _) = cluster_file(&head, &members[..count]);
-        Group {
-            mode,
-            count,
-            founders: count,
-            members,
-            heal_after,
-            head,
-            file,
-            servers: Default::default(),
-            writes: 0.into(),
-        }
+        Group { mode, count, founders: count, members, heal_after, head, file, writes: 0.into() }
     }
 
     /// Forms the cluster. Later starts of the founders get this `--initial-cluster-state`.
@@ -146,7 +134,7 @@ impl Group {
 
     /// The code with which the member has failed, if it has.
     pub(super) fn exit_code(&self, index: usize) -> Option<u8> {
-        self.members[index].exit_code().or_else(|| self.servers[index].borrow().as_ref()?.exit_code())
+        self.members[index].exit_code()
     }
 
     pub(super) fn file(&self) -> &Cluster {
@@ -159,7 +147,6 @@ impl Group {
 
     /// Starts the host `index` with the configuration of the member `identity`.
     pub(super) fn start_as(&self, index: usize, identity: usize) {
-        self.kill(index);
         let member = &self.members[index];
         if self.mode == Mode::Etcd {
             let Etcd { name, .. } = &self.members[identity];
@@ -173,28 +160,14 @@ impl Group {
             ));
         }
 
-        let role = |node: NodeId| RolePlan {
-            node,
-            listen: "0.0.0.0:2380".into(),
-            directory: self.home(index).join(node.to_string()),
-        };
+        let roles = roles(identity).map(|node| role_plan(node, "0.0.0.0:2380", &self.home(index)));
         let (cluster, settings) = cluster_file(&self.head, &self.members[..self.founders.max(identity + 1)]);
-        let plan = ServerPlan {
-            cluster,
-            settings,
-            roles: roles(identity).map(role).into(),
-            engine: member.engine,
-            gateway: Some(member.address()),
-            gateway_settings: Default::default(),
-            is_new_cluster: identity < self.founders,
-        };
-        self.servers[index]
-            .replace(Some(Running::start(&member.host, |stop| composition::serve(plan, stop))));
+        let plan = server_plan(cluster, roles, member.engine, Some(member.address()));
+        member.serve(ServerPlan { settings, is_new_cluster: identity < self.founders, ..plan });
     }
 
     pub(super) fn kill(&self, index: usize) {
         self.members[index].kill();
-        self.servers[index].take();
     }
 
     pub(super) fn home(&self, index: usize) -> PathBuf {
@@ -238,10 +211,11 @@ impl Group {
         }
     }
 
-    /// Waits until the host has logged these words, or has exited with them.
+    /// Waits until the host has logged these words. In etcd mode, it may instead exit with them.
     pub(super) async fn until_said(&self, index: usize, words: &str) {
         let member = &self.members[index];
-        until(words, async || (member.log() + &member.error().unwrap_or_default()).contains(words)).await;
+        let error = || if self.mode == Mode::Etcd { member.error() } else { None };
+        until(words, async || (member.log() + &error().unwrap_or_default()).contains(words)).await;
     }
 
     pub(super) fn client(&self) -> Client {
