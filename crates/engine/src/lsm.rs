@@ -62,6 +62,7 @@ mod sampler;
 mod scrub;
 mod snapshot;
 mod span_counts;
+mod spill_thread;
 mod storage;
 pub(crate) mod stores;
 mod tables;

@@ -155,6 +155,11 @@ pub trait Storage {
     #[doc(hidden)]
     fn on_bulk_load(&mut self) {}
 
+    /// Marks the beginning and the end of loading a snapshot. In between, no client reads the
+    /// storage, so an engine may write to its disk in the background.
+    #[doc(hidden)]
+    fn set_loading(&mut self, _is_loading: bool) {}
+
     /// Whether there are no keys.
     fn is_empty(&self) -> bool {
         self.len() == 0

@@ -8,7 +8,7 @@ pub struct Options {
     /// The size of the block cache in bytes.
     pub cache_bytes: u64,
     /// While a snapshot is being loaded, the overlay is written to the tree whenever it reaches
-    /// this many bytes.
+    /// this many bytes. The next overlay fills up meanwhile.
     pub spill_bytes: u64,
     /// The maximum overlay size in bytes. At this size, the storage reports itself as full, and the
     /// learner stops applying until a checkpoint is durable. The storage requests a checkpoint at a

@@ -16,7 +16,7 @@ use synod_store::{Record, RecordRef, Snapshot, Storage};
 
 use super::background_drop::drop_in_background;
 use super::encoding;
-use super::error::retry_read;
+use super::error::{EngineError, retry_read};
 use super::flush::Flusher;
 use super::gaps::Gaps;
 use super::options::Options;
@@ -25,6 +25,7 @@ use super::owner::StoreFormat;
 use super::prefetch::{Prefetched, Prefetcher};
 use super::snapshot::DiskSnapshot;
 use super::span_counts::SpanCounts;
+use super::spill_thread::SpillThread;
 use super::tree::Tree;
 
 /// The maximum number of keys in the prefetch for one slot or one command.
@@ -44,9 +45,13 @@ pub struct DiskStorage {
     tree: Tree,
     /// Writes since the last checkpoint began.
     live: Overlay,
-    /// The writes that the checkpoint in progress is storing in the tree. `None` once that
-    /// checkpoint is durable.
+    /// The writes that a checkpoint or `spill_thread` is storing in the tree. `None` once they are
+    /// durable.
     frozen: Option<Overlay>,
+    spill_thread: Option<SpillThread>,
+    /// Whether a snapshot is being loaded. Only then do spills run on another thread. Nobody reads
+    /// the tree meanwhile, so no reply depends on that thread's timing.
+    is_loading: bool,
     prefetcher: Prefetcher,
     gaps: RefCell<Gaps>,
     counts: SpanCounts,
@@ -73,6 +78,8 @@ impl DiskStorage {
             tree,
             live,
             frozen,
+            spill_thread: None,
+            is_loading: false,
             prefetcher: Prefetcher::new(cache_bytes),
             gaps: RefCell::default(),
             counts: SpanCounts::default(),
@@ -137,22 +144,54 @@ impl DiskStorage {
 
     fn set(&mut self, key: &[u8], record: Option<Record>) {
         self.live.set(key, record);
-        if !self.has_checkpoint && self.frozen.is_none() && self.live.bytes() > self.spill_at_bytes {
-            self.spill();
+        if !self.has_checkpoint && !self.is_checkpointing() && self.live.bytes() > self.spill_at_bytes {
+            self.spill(self.is_loading);
         }
+
+        // A loader takes a full storage for a full disk, so wait for a spill that is only slow.
+        if self.spill_thread.is_some() && self.is_full() {
+            self.finish_spill();
+        }
+    }
+
+    fn is_checkpointing(&self) -> bool {
+        self.frozen.is_some() && self.spill_thread.is_none()
     }
 
     /// Writes the overlay to the tree, which is allowed only before the first checkpoint. If the
     /// disk is full, the overlay stays in memory, and the spill is retried when the overlay has
     /// doubled in size.
-    fn spill(&mut self) {
-        self.prefetcher.clear();
+    fn spill(&mut self, in_background: bool) {
+        self.finish_spill();
         self.gaps.get_mut().on_overlay_end(&self.live);
-        match self.flusher().spill(&self.live) {
-            Ok(()) => (self.live, self.spill_at_bytes) = (Overlay::default(), self.spill_bytes),
+        let overlay = std::mem::take(&mut self.live);
+
+        if in_background && let Ok(thread) = SpillThread::start(self.flusher(), overlay.clone()) {
+            self.frozen = Some(overlay);
+            self.spill_thread = Some(thread);
+        } else {
+            let result = self.flusher().spill(&overlay);
+            self.on_spilled(overlay, result);
+        }
+    }
+
+    /// Waits for the spill on the other thread, if there is one.
+    fn finish_spill(&mut self) {
+        let Some(thread) = self.spill_thread.take() else { return };
+        let result = thread.finish();
+        let overlay = self.frozen.take().expect("an overlay is frozen while it is spilled");
+        self.on_spilled(overlay, result);
+    }
+
+    fn on_spilled(&mut self, mut overlay: Overlay, result: Result<(), EngineError>) {
+        self.prefetcher.clear();
+        match result {
+            Ok(()) => self.spill_at_bytes = self.spill_bytes,
             // Keep the overlay in memory. It won't grow without bound, because the learner stops
             // writing once `is_full` returns true.
-            Err(error) if error.is_no_space() && self.live.bytes() < 2 * self.max_overlay_bytes => {
+            Err(error) if error.is_no_space() && overlay.bytes() < 2 * self.max_overlay_bytes => {
+                overlay.absorb(std::mem::take(&mut self.live));
+                self.live = overlay;
                 self.spill_at_bytes = 2 * self.live.bytes();
             }
             Err(error) => self.tree.fail_stop(error),
@@ -280,8 +319,9 @@ impl Storage for DiskStorage {
     }
 
     fn relieve(&mut self) {
+        self.finish_spill();
         if !self.has_checkpoint && self.frozen.is_none() && !self.live.is_empty() {
-            self.spill();
+            self.spill(false);
         }
     }
 
@@ -290,7 +330,7 @@ impl Storage for DiskStorage {
         // if the data directory's `owner` file states a format that they don't know. A new tree may
         // be compressed at once, because its first checkpoint will write that format. For any other
         // tree, the checkpoint writer allows compression after it has updated `owner`.
-        let is_new = !self.has_checkpoint && self.frozen.is_none();
+        let is_new = !self.has_checkpoint && !self.is_checkpointing();
         if is_new && StoreFormat::of(Some(version)) == StoreFormat::Compressed {
             self.tree.allow_compression();
         }
@@ -302,6 +342,11 @@ impl Storage for DiskStorage {
         self.tree.request_compression();
     }
 
+    fn set_loading(&mut self, is_loading: bool) {
+        self.finish_spill();
+        self.is_loading = is_loading;
+    }
+
     fn snapshot(&self) -> DiskSnapshot {
         let gaps = self.gaps.borrow_mut().snapshot(&self.live);
         let counts = self.counts.clone();
@@ -309,6 +354,7 @@ impl Storage for DiskStorage {
     }
 
     fn freeze(&mut self) {
+        self.finish_spill();
         self.deleted_bytes = 0;
         self.gaps.get_mut().on_overlay_end(&self.live);
         let live = std::mem::take(&mut self.live);

@@ -120,12 +120,22 @@ fn s3_a_checkpoint_without_space_leaves_the_last_one_and_the_next_has_its_writes
 
 #[test]
 fn i14_while_the_disk_is_full_a_new_state_waits_in_memory() {
+    fill_without_space(|_| {});
+}
+
+#[test]
+fn i14_while_the_disk_is_full_a_snapshot_waits_in_memory() {
+    fill_without_space(|storage| storage.set_loading(true));
+}
+
+fn fill_without_space(prepare: impl FnOnce(&mut DiskStorage)) {
     let mounted = match Mounted::new() {
         Ok(mounted) => mounted,
         Err(why) => return crate::skip::skip(format!("a full disk needs root and tmpfs: {why}")),
     };
     let options = Options { spill_bytes: 32 << 10, most_overlay_bytes: 256 << 10, ..OPTIONS };
     let mut storage = open(&mounted.0.join("store"), LIMITS, options).unwrap().into_storage();
+    prepare(&mut storage);
     let ballast = mounted.0.join("ballast");
     let mut content = vec![7; 2 << 20];
     while std::fs::write(&ballast, &content).is_err() {

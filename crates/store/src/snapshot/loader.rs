@@ -130,6 +130,7 @@ impl<S: Storage> SnapshotLoader<S> {
     /// Builds a state under `limits` in an empty storage.
     pub fn new(limits: Limits, mut storage: S) -> SnapshotLoader<S> {
         storage.on_bulk_load();
+        storage.set_loading(true);
         SnapshotLoader::on_top_of(StateMachine::new(limits, storage))
     }
 
@@ -260,7 +261,8 @@ impl<S: Storage> SnapshotLoader<S> {
         let Stage::Ended(header) = self.stage else {
             return Err(SnapshotError::Incomplete { items: self.items });
         };
-        let SnapshotLoader { limits, sessions, mut leases, authorizer, storage, owners, .. } = self;
+        let SnapshotLoader { limits, sessions, mut leases, authorizer, mut storage, owners, .. } = self;
+        storage.set_loading(false);
 
         // If there are users, every lease should have an owner item. Synod's first release drops
         // these items. If some are missing, record that the owners are lost (see `lease::owners`).
