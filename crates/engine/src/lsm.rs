@@ -63,6 +63,7 @@ mod scrub;
 mod snapshot;
 mod span_counts;
 mod spill_thread;
+mod spilled_index;
 mod storage;
 pub(crate) mod stores;
 mod tables;

@@ -20,6 +20,7 @@ use super::overlay::Overlay;
 use super::policy::Space;
 use super::sampler;
 use super::snapshot::DiskSnapshot;
+use super::spilled_index::SpilledIndex;
 use super::tables::Tables;
 use super::tree::Tree;
 
@@ -112,12 +113,16 @@ impl Flusher {
         }
     }
 
-    /// Rebuilds the key index (a copy of the keys without their values) from the records, unless it
-    /// is up to date. If the disk is full, the rebuild is left to a later checkpoint.
+    /// Writes the key index (a copy of the keys without their values), unless it is up to date. If
+    /// the disk is full, that is left to a later checkpoint.
     fn complete_index(&self) -> Result<(), EngineError> {
         let (tree, tables) = (&self.tree, self.tree.tables());
+        let spilled = tree.replace_spilled_index(None);
         if tables.is_indexed() || !tree.can_index() {
             return Ok(());
+        }
+        if let Some(spilled) = spilled {
+            return self.write_index(spilled.into_writes());
         }
 
         let entries = live_entries(encoding::RECORDS, vec![KeyRange::all()], &tables, tree).map(|entry| {
@@ -127,8 +132,12 @@ impl Flusher {
         });
         let outdated = live_entries(key_index::PREFIX, vec![KeyRange::all()], &tables, tree)
             .map(|entry| entry.key.user_key.to_vec());
+        self.write_index(with_deletes(entries, outdated))
+    }
 
-        let mut all = with_deletes(entries, outdated).peekable();
+    fn write_index(&self, writes: impl Iterator<Item = Write>) -> Result<(), EngineError> {
+        let tree = &self.tree;
+        let mut all = writes.peekable();
         match if all.peek().is_some() { tree.write(all) } else { Ok(()) } {
             Err(error) if error.is_no_space() => Ok(()),
             written => written.map(|()| tree.set_indexed(true)),
@@ -144,11 +153,18 @@ impl Flusher {
     /// Writes an overlay to a tree that has no checkpoint yet, to free memory while a large state
     /// is being loaded. If the keys arrive in order, the tables of successive calls don't overlap,
     /// and need no merge. The key index is omitted, because its entries sort before all records,
-    /// and would make those tables overlap.
+    /// and would make those tables overlap. They are kept in memory for the first checkpoint.
     pub(super) fn spill(&self, overlay: &Overlay) -> Result<(), EngineError> {
         self.fit_format(overlay);
         self.tree.set_indexed(false);
+        let earlier = self.tree.replace_spilled_index(None);
+        let index = if self.tree.bytes() == 0 { Some(SpilledIndex::default()) } else { earlier };
         self.tree.write(writes(overlay, encoding::RECORDS, &self.tree.tables(), &self.tree))?;
+
+        // The entries use memory that is meant for the block cache, which a load doesn't fill.
+        let max_bytes = self.tree.options().cache_bytes / 2;
+        self.tree.replace_spilled_index(index.and_then(|index| index.with(overlay, max_bytes)));
+
         match self.tree.compact(0) {
             Err(error) if error.is_no_space() => Ok(()),
             done => done.map(drop),
@@ -222,4 +238,54 @@ fn live_entries(
         last = (entry.key.user_key[..] > last[..]).then(|| entry.key.user_key.to_vec())?;
         (!entry.key.is_tombstone()).then_some(entry)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::ControlFlow;
+
+    use synod_protocol::Revision;
+    use synod_protocol::cluster::Limits;
+    use synod_protocol::command::KeyMetadata;
+    use synod_store::{Snapshot, Storage};
+
+    use super::super::{Options, open};
+    use super::*;
+
+    #[test]
+    fn all_spilled_keys_are_indexed() {
+        let folder =
+            std::env::current_exe().unwrap().with_file_name(format!("spills-{}", std::process::id()));
+        let stamp = KeyMetadata { created: Revision(1), modified: Revision(1), version: 1 };
+
+        // The index entries stay in memory, are too large for that, or arrive out of order.
+        for (cache_bytes, step, is_kept) in [(1 << 20, 1, true), (500, 1, false), (1 << 20, 7, false)] {
+            let options = Options { cache_bytes, spill_bytes: 1_000, most_overlay_bytes: 2_000 };
+            let mut storage = open(&folder, Limits::default(), options).unwrap().into_storage();
+            storage.set_loading(true);
+            for number in 0..30 {
+                storage.put(&[number * step % 30], b"v", |_| stamp);
+                assert!(!storage.is_full(), "a loader would take this for a full disk");
+                assert!((0..=number).all(|earlier| storage.get(&[earlier * step % 30]).is_some()));
+            }
+            storage.relieve();
+
+            let flusher = storage.flusher();
+            let spilled = flusher.tree.replace_spilled_index(None);
+            assert_eq!(spilled.is_some(), is_kept);
+            flusher.tree.replace_spilled_index(spilled);
+            flusher.complete_index().unwrap();
+
+            // The index shows zeros in place of the values.
+            let mut shown = Vec::new();
+            storage.snapshot().without_values().scan(Bound::Unbounded, |key, record| {
+                shown.push([key, record.value].concat());
+                ControlFlow::Continue(())
+            });
+            assert_eq!(shown, Vec::from_iter((0..30).map(|key| vec![key, 0])));
+
+            drop((storage, flusher));
+            std::fs::remove_dir_all(&folder).unwrap();
+        }
+    }
 }

@@ -22,7 +22,7 @@ pub(super) const PREFIX: &[u8] = &[0, 1];
 /// The length of the longest key that fits the index. A cluster that allows longer keys has no
 /// index.
 pub(super) const MAX_KEY_BYTES: u64 = encoding::MAX_KEY_BYTES - 1;
-const ENTRY_BYTES: usize = 28;
+pub(super) const ENTRY_BYTES: usize = 28;
 
 pub(super) fn encode(RecordRef { stamp, value }: RecordRef<'_>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(ENTRY_BYTES);

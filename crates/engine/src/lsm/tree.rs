@@ -37,6 +37,7 @@ use super::options::Options;
 use super::policy::{Levels, MIN_L0_TABLES, Merge, Occasion, Space};
 use super::room;
 use super::sampler::Sampler;
+use super::spilled_index::SpilledIndex;
 use super::tables::Tables;
 use super::write_lock::WriteLock;
 use crate::data_dir::should_abandon_write;
@@ -126,6 +127,8 @@ struct Shared {
     pauses: AtomicU64,
     rewrites: Mutex<Rewrites>,
     rewriting: Mutex<Option<RunningRewrite>>,
+    /// The index entries of all records, if only spills have written to the tree.
+    spilled_index: Mutex<Option<SpilledIndex>>,
 }
 
 #[derive(Clone, Copy)]
@@ -238,6 +241,7 @@ impl Tree {
             pauses: 0.into(),
             rewrites: Mutex::default(),
             rewriting: Mutex::default(),
+            spilled_index: Mutex::default(),
         });
 
         let merged = Arc::downgrade(&shared);
@@ -360,6 +364,14 @@ impl Tree {
     /// key.
     pub(super) fn can_index(&self) -> bool {
         self.0.max_key_bytes <= key_index::MAX_KEY_BYTES
+    }
+
+    pub(super) fn options(&self) -> Options {
+        self.0.options
+    }
+
+    pub(super) fn replace_spilled_index(&self, index: Option<SpilledIndex>) -> Option<SpilledIndex> {
+        std::mem::replace(&mut lock(&self.0.spilled_index), index)
     }
 
     /// Whether so many runs are waiting for a merge that merging is urgent.
