@@ -11,6 +11,7 @@
 
 use std::fs;
 use std::io::{ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct RestartFiles {
     directory: PathBuf,
+    /// The device and inode numbers that `directory` had at the start.
+    identity: Option<(u64, u64)>,
     /// The number of the newest roster that `update` has handled, even if the write failed.
     roster_number: u64,
     /// The contents of the file `members`, as last read or written.
@@ -40,6 +43,10 @@ pub(crate) struct RestartFiles {
     /// The Unix time of the last failed attempt to write the newest roster. `None` if no retry is
     /// pending.
     failed_at: Option<Duration>,
+}
+
+fn identity(directory: &Path) -> Option<(u64, u64)> {
+    fs::metadata(directory).ok().map(|it| (it.dev(), it.ino()))
 }
 
 impl RestartFiles {
@@ -55,7 +62,13 @@ impl RestartFiles {
         restart.members = fs::read(directory.join(MEMBERS)).ok().and_then(|bytes| decode(&bytes));
         let stored_members = restart.members.clone();
         learner.resume(restart);
-        RestartFiles { directory: directory.into(), roster_number: 0, stored_members, failed_at: None }
+        RestartFiles {
+            directory: directory.into(),
+            identity: identity(directory),
+            roster_number: 0,
+            stored_members,
+            failed_at: None,
+        }
     }
 
     /// Checks whether the file `members` is corrupt, and reports it if so. Call this before the
@@ -104,6 +117,12 @@ impl RestartFiles {
 
     /// Returns whether the file was written.
     fn save(&self, members: &Members) -> bool {
+        // A volume may just have been mounted over the directory. The learner is about to stop
+        // then, and must not overwrite the members of that volume's cluster.
+        if identity(&self.directory) != self.identity {
+            return false;
+        }
+
         let bytes = [&wire::hash_of(members).to_le_bytes()[..], &wire::encode_opaque(members)].concat();
         let saved = replace_file(&self.directory, MEMBERS, &bytes);
         if let Err(error) = &saved {
