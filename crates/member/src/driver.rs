@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
+use synod_daemon::Failure;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
@@ -20,7 +21,7 @@ use crate::like_etcd::home::Stage;
 use crate::like_etcd::{Member, MemberConfig};
 pub use crate::machine::Removed;
 use crate::machine::{Action, End, Event, Machine, Reason, Task};
-use crate::wait::{ACCEPTOR_TIMEOUT, Waiting};
+use crate::wait::Waiting;
 
 /// How long the other initial members may take to answer when a cluster is being restored. Members
 /// that take longer are logged as missing.
@@ -115,31 +116,50 @@ pub fn run_like_etcd(
 ) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         config.warn();
-        let mut directory = DataDirectory::lock(&config)?;
         let mut machine = Machine::new(Some(Intent::of(&config)));
+        let ended = run_member(&mut machine, &config, &*ports, &mut stop).await;
 
-        loop {
-            let member = Member::new(&config, &*ports, &directory);
-            match drive(&mut machine, Server::Flags(&member), &mut stop).await {
-                Ok(Some(End::Loaded)) => member.finish_load().await?,
-                Ok(Some(End::Retry)) => member.finish(Ok(())).await?,
-                Ok(Some(End::Reopen)) => {
-                    member.abandon().await;
-                    tokio::select! {
-                        biased;
-                        () = &mut stop => return Ok(()),
-                        () = directory.until_settled() => {}
-                    }
-
-                    // Release the old lock before taking the new one, because the path may still
-                    // lead to the same directory.
-                    drop(directory);
-                    directory = DataDirectory::lock(&config)?;
-                }
-                ended => return member.finish(ended.map(drop)).await,
+        // A restart would erase the member's memory of its cluster. So exit with the code for
+        // unusable data, after which a service manager leaves the member down.
+        ended.map_err(|error| {
+            let is_restarted = matches!(error.downcast_ref(), None | Some(Failure::Fatal(_)));
+            if is_restarted && machine.remembers_cluster() {
+                return Failure::data(format!("{error:#}")).into();
             }
-        }
+            error
+        })
     })
+}
+
+/// Drives `machine`, and starts the roles again whenever it asks for that.
+async fn run_member(
+    machine: &mut Machine,
+    config: &MemberConfig,
+    ports: &dyn ClientPorts,
+    stop: &mut Stop,
+) -> Result<()> {
+    let mut directory = DataDirectory::lock(config)?;
+    loop {
+        let member = Member::new(config, ports, &directory);
+        match drive(machine, Server::Flags(&member), stop).await {
+            Ok(Some(End::Loaded)) => member.finish_load().await?,
+            Ok(Some(End::Retry)) => member.finish(Ok(())).await?,
+            Ok(Some(End::Reopen)) => {
+                member.abandon().await;
+                tokio::select! {
+                    biased;
+                    () = &mut *stop => return Ok(()),
+                    () = directory.until_settled() => {}
+                }
+
+                // Release the old lock before taking the new one, because the path may still
+                // lead to the same directory.
+                drop(directory);
+                directory = DataDirectory::lock(config)?;
+            }
+            ended => return member.finish(ended.map(drop)).await,
+        }
+    }
 }
 
 /// Runs the state machine until it requests that the roles stop, and returns that request. A
@@ -269,8 +289,7 @@ async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
             Box::pin(member.start(origin)).await?.map_or_else(Event::Blocked, Event::Started)
         }
         (Task::Count, Server::Flags(member)) => {
-            let silent = Box::pin(member.founder().call_roll(ACCEPTOR_TIMEOUT)).await;
-            Event::Counted { all_answer: silent.is_none() }
+            Event::Counted { all_answer: Box::pin(member.roles().are_all_empty()).await }
         }
         (Task::CallRoll, Server::Flags(member)) => {
             Box::pin(member.founder().call_roll(ROLL_CALL_TIMEOUT))

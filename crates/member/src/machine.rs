@@ -139,7 +139,7 @@ pub(crate) enum Task {
     Start(Option<Origin>),
     /// Logs the initial members that don't answer promptly.
     CallRoll,
-    /// Finds out whether all initial members answer.
+    /// Finds out whether all initial members answer that they are empty.
     Count,
     /// Determines the progress of the formation.
     Survey,
@@ -261,9 +261,14 @@ impl Machine {
         if self.intent.is_some() { Deployment::LikeEtcd } else { Deployment::Server }
     }
 
-    /// Whether this member must appear to be down to the other initial members; see [`rejoin`].
+    /// Whether this member has heard from its cluster, but doesn't serve in it; see [`rejoin`].
+    pub(crate) fn remembers_cluster(&self) -> bool {
+        self.rejoin.forbids_formation() && !self.roles.is_load
+    }
+
+    /// Whether this member must appear to be down to the other initial members.
     pub(crate) fn is_withdrawn(&self) -> bool {
-        matches!(self.state, State::Forming(_)) && !self.roles.is_load && self.rejoin.has_other_members()
+        matches!(self.state, State::Forming(_)) && self.remembers_cluster()
     }
 
     /// Handles an event, and returns the actions to run.
@@ -508,11 +513,13 @@ impl Machine {
             // The acceptor has stopped because of its existing data. It isn't empty, so it can't
             // take part in a formation, and its disk may need to be replaced instead.
             _ if self.acceptor_stop.is_some() && self.roles.heal_after.is_some() => self.heal_or_serve(),
-            Founding::Untouched if self.rejoin.forbids_formation() && !self.roles.is_load => {
-                self.refuse_formation()
-            }
+            Founding::Untouched | Founding::Prepared if self.remembers_cluster() => self.refuse_formation(),
             Founding::Untouched => self.form_unless_claimed(now),
-            Founding::Begun => tasks([Task::Form]),
+            Founding::Prepared => tasks([Task::Form]),
+            Founding::Begun => {
+                self.rejoin.note_own_formation();
+                tasks([Task::Form])
+            }
             Founding::Done if self.roles.is_load => self.enter(State::Loading, Task::Load),
             Founding::Done => self.heal_or_serve(),
             Founding::Without(_) if self.roles.is_load => self.stop(Reason::LoadOvertaken),
@@ -532,7 +539,7 @@ impl Machine {
         }
 
         let home = self.roles.home.as_ref().expect("only a member in etcd mode is left out");
-        self.rejoin.note_voters(report, &home.record.known.list);
+        self.rejoin.note_members(report, &home.record.known.list);
 
         // The member stays in `Forming` while it waits, with its empty acceptor running. If an
         // operator wipes all other members too, they need its answer to form a new cluster.
@@ -620,6 +627,7 @@ impl Machine {
     }
 
     fn serve(&mut self) -> Vec<Action> {
+        self.rejoin = Rejoin::default();
         self.state = State::Serving;
         if self.intent.is_some() { tasks([Task::Serve, Task::Look(None)]) } else { Vec::new() }
     }

@@ -34,6 +34,9 @@ const QUOTA_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) enum Founding {
     /// This server hasn't taken part in any formation yet.
     Untouched,
+    /// This member's acceptor is prepared, but no cluster is known to list its disk. The formation
+    /// may have been abandoned long ago. Only in etcd mode.
+    Prepared,
     /// An acceptor has been prepared, but the formation isn't complete.
     Begun,
     /// The cluster exists, and this server can run in it.

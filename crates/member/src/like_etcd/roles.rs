@@ -11,15 +11,16 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use futures::future::join_all;
 use synod_daemon::RolePort;
-use synod_link::{Affiliation, Scope, host};
+use synod_link::{Affiliation, Scope, host, members_at, with_timeout};
 use synod_operator::ScopedCluster;
 use synod_protocol::cluster::Settings;
 use synod_protocol::member_key::KeySource;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, Profile, ProposerId};
+use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Profile, ProposerId};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
@@ -59,6 +60,11 @@ pub(crate) struct MemberRoles {
     started: Mutex<BTreeSet<NodeId>>,
     /// The actual URLs of the members that don't run at their listed URLs, by member number.
     moved: Mutex<BTreeMap<u16, String>>,
+}
+
+/// The fields of a record that say to which member and cluster it belongs.
+fn identity(record: &Record) -> (u16, u64, Option<ClusterId>) {
+    (record.number, record.formation, record.known.cluster)
 }
 
 impl MemberRoles {
@@ -200,14 +206,23 @@ impl MemberRoles {
         }
 
         let security = self.security.clone();
-        host::spawn_blocking(move || home.save(&security).map(|()| *saved = home)).await?
+        let save = move || {
+            // A volume may just have been mounted over the directory.
+            let found = Record::read(&home.path).ok().flatten();
+            ensure!(
+                found.is_none_or(|found| identity(&found) == identity(&saved.record)),
+                "{} was replaced while this member was running",
+                home.path.display()
+            );
+            home.save(&security).map(|()| *saved = home)
+        };
+        host::spawn_blocking(save).await?
     }
 
     /// Whether the record on disk has disappeared, or has been replaced by the record of another
     /// member or cluster. A corrupt record doesn't count, because it is repaired instead.
     pub(super) async fn is_record_replaced(&self) -> bool {
         let saved = self.saved.lock().await;
-        let identity = |record: &Record| (record.number, record.formation, record.known.cluster);
         Record::read(&saved.path)
             .is_ok_and(|found| found.as_ref().map(identity) != Some(identity(&saved.record)))
     }
@@ -316,7 +331,8 @@ impl MemberRoles {
                 return Founding::Done;
             }
             Some(members) if state.is_some() && !has_disk(&members) => Some(members),
-            _ if disk.is_some() => return Founding::Begun,
+            Some(_) if disk.is_some() => return Founding::Begun,
+            None if disk.is_some() => return Founding::Prepared,
             _ => self.cluster_of_replacements().await,
         };
 
@@ -331,6 +347,18 @@ impl MemberRoles {
             }
             None => Founding::Untouched,
         }
+    }
+
+    /// Whether all initial members answer that they belong to no cluster. Unlike the queries of a
+    /// formation, this one is also answered by a member that has withdrawn.
+    pub(crate) async fn are_all_empty(&self) -> bool {
+        let ask = async |address: &String| {
+            let reply = members_at(&self.cluster, address, ClientId(host::random()));
+            matches!(with_timeout(REPLY_TIMEOUT, reply).await, Ok(None))
+        };
+        let others = self.cluster.acceptors.iter().filter(|(id, _)| id.0 != self.home.record.number);
+        let replies = Vec::from_iter(others.map(|(_, address)| ask(address)));
+        join_all(replies).await.into_iter().all(|is_empty| is_empty)
     }
 
     /// Looks for a running cluster at the initial members' URLs. Returns it if it lists a voter at

@@ -10,7 +10,7 @@
 //! connect to them, but a partition soon cuts those three off. From then on, only the memory of
 //! those connections keeps m1 and m2 from forming a new cluster.
 //!
-//! A member that knows of such other members also *withdraws*: it doesn't answer the queries of a
+//! A member that remembers its cluster also *withdraws*: it doesn't answer the queries of a
 //! formation, just as if it had exited. Otherwise, m2 could start during the partition, and prepare
 //! its acceptor because m1 answers. A restart of m1 would then be enough to complete the formation.
 //!
@@ -37,12 +37,20 @@ pub(super) struct Rejoin {
     has_other_members: bool,
     /// Since when all initial members have answered that they are empty.
     all_empty_since: Option<Duration>,
+    /// Whether the cluster has turned out to be the one that this member is helping to form.
+    is_own_formation: bool,
 }
 
 impl Rejoin {
     /// Whether this member must not form a cluster, because its old one may still exist.
     pub(super) fn forbids_formation(&self) -> bool {
-        self.knows_cluster
+        self.knows_cluster && !self.is_own_formation
+    }
+
+    /// Records that some initial members already run a cluster that lists this member's prepared
+    /// disk. The claims come from that cluster, so they must not keep this member from joining it.
+    pub(super) fn note_own_formation(&mut self) {
+        self.is_own_formation = true;
     }
 
     /// Whether the old cluster has members that this one can't ask.
@@ -76,13 +84,13 @@ impl Rejoin {
         self.knows_cluster.then_some(Wait::AllEmpty(left))
     }
 
-    /// Records that the reported cluster exists, and whether it has voters that aren't among the
-    /// `initial` members.
-    pub(super) fn note_voters(&mut self, report: &Report, initial: &MemberList) {
+    /// Records that the reported cluster exists, and whether it has members that aren't among the
+    /// `initial` ones.
+    pub(super) fn note_members(&mut self, report: &Report, initial: &MemberList) {
         self.knows_cluster = true;
         self.all_empty_since = None;
 
-        let is_other = report.known.list.voters().any(|voter| initial.at(&voter.peer_urls).next().is_none());
+        let is_other = report.known.list.members.iter().any(|it| initial.at(&it.peer_urls).next().is_none());
 
         // Only a report from a quorum may clear the flag. A minority may have an outdated list,
         // from before the cluster grew.
@@ -102,8 +110,9 @@ impl Rejoin {
         (!left.is_zero()).then_some(Wait::HealDelay(left))
     }
 
-    /// Restarts both delays. The memory of the cluster is kept.
+    /// Restarts both delays, for a new start of the roles. The memory of the cluster is kept.
     pub(super) fn reset_delay(&mut self) {
+        self.is_own_formation = false;
         self.confirmed_at = None;
         self.all_empty_since = None;
     }

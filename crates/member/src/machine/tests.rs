@@ -33,7 +33,7 @@ file-starting | old | Serving Do(Serve Do(AwaitTwin Do(AwaitRole
 file-starting | new | Forming Do(Serve Do(AwaitTwin Do(AwaitClaim Do(Survey Do(AwaitRole
 forming restoring file-forming | timer | Forming Do(Survey
 forming restoring file-forming | claimed | Forming Do(AwaitClaim
-forming restoring file-forming | begun | Forming Do(Form
+forming restoring file-forming | begun prepared | Forming Do(Form
 forming restoring file-forming | blocked | Forming Wait
 forming file-forming | untouched | Forming Do(Sleep
 restoring | untouched | Forming Do(Form
@@ -104,6 +104,7 @@ fn event(name: &str, has_flags: bool) -> Event {
             listening_time: Some(Duration::from_secs(1)),
         }),
         "untouched" => Event::Surveyed(Founding::Untouched),
+        "prepared" => Event::Surveyed(Founding::Prepared),
         "begun" => Event::Surveyed(Founding::Begun),
         "done" => Event::Surveyed(Founding::Done),
         "without" => Event::Surveyed(Founding::Without(report)),
@@ -215,6 +216,19 @@ fn s13_a_waiting_founder_keeps_its_memory_when_its_acceptor_notices_a_mount() {
         step(&mut founder, 0, name);
     }
     assert_eq!(step(&mut founder, 60, "untouched")[1], "Wait(OtherMembers)");
+}
+
+#[test]
+fn s13_a_prepared_founder_that_is_claimed_completes_only_the_claiming_cluster() {
+    let mut founder = machine("forming");
+    founder.intent.as_mut().unwrap().heal_after = Some(Duration::MAX);
+    step(&mut founder, 0, "claimed");
+    assert_eq!(step(&mut founder, 1, "prepared")[1], "Wait(OtherMembers)");
+    assert!(founder.is_withdrawn());
+
+    assert_eq!(step(&mut founder, 2, "begun")[1], "Do(Form)");
+    step(&mut founder, 3, "claimed");
+    assert!(!founder.is_withdrawn(), "its own cluster can't open its acceptor");
 }
 
 #[test]
