@@ -89,7 +89,7 @@ pub use setup::{Setup, main};
 #[doc(hidden)]
 pub use setup::{begin_server, inherited_umask, warn_of_settings};
 #[doc(hidden)]
-pub use startup_check::{Checked, NextStart, StartupCheck};
+pub use startup_check::{Checked, NextStart, StartupCheck, check_bindable};
 #[doc(hidden)]
 pub use synod_link::host;
 pub use synod_process::Maintenance;

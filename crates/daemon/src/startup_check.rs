@@ -159,7 +159,7 @@ async fn is_same_place(old: &str, new: &str) -> bool {
 
 /// Fails if `address` doesn't resolve to this host. Its port isn't tested, because this process may
 /// be using it.
-async fn check_bindable(address: &str) -> Result<(), String> {
+pub async fn check_bindable(address: &str) -> Result<(), String> {
     let is_bindable = |socket: &SocketAddr| {
         if host::is_virtual() {
             return socket.ip().is_unspecified() || socket.ip() == Host::current().address();

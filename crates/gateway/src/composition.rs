@@ -46,16 +46,25 @@ impl ServerPlan {
     /// Checks for `--check-config` that the gateway's certificate names the advertised hosts.
     ///
     /// # Errors
-    /// If it names none of them.
+    /// If it names none of them, or isn't meant for a server.
     #[doc(hidden)]
     pub fn check_advertised_hosts(&self) -> Result<()> {
         let Some(gateway) = &self.gateway else { return Ok(()) };
+        if !gateway.starts_with("http://") {
+            synod_link::gateway_usage_defect(&self.cluster).map_or(Ok(()), refuse_usage)?;
+        }
+
         let mut urls = self.gateway_settings.advertise_client_urls.clone();
         if urls.is_empty() && self.cluster.gateways.contains(gateway) {
             urls.push(format!("https://{gateway}"));
         }
         MissingHosts::of_gateway(&self.cluster, &urls).map_or(Ok(()), judge_missing_hosts)
     }
+}
+
+/// Fails with the `defect` of a gateway's certificate that isn't meant for a server.
+pub(crate) fn refuse_usage(defect: String) -> Result<()> {
+    anyhow::bail!(defect + ", so clients would refuse it\nhint: issue it again with serverAuth")
 }
 
 /// Fails if clients would refuse the gateway's certificate at every advertised URL. If only some

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use synod_console::{fail, log, println};
-use synod_daemon::StartupCheck;
+use synod_daemon::{StartupCheck, check_bindable};
 use synod_link::{ExternalCertificates, MissingHosts, check_gateway_credentials};
 use synod_member::driver::{Removed, run_like_etcd};
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
@@ -68,19 +68,29 @@ impl MemberConfig {
     }
 
     /// Runs the checks of a start, and logs its warnings. It opens no port and writes no file.
-    fn check(&self) -> Result<()> {
+    async fn check(&self) -> Result<()> {
         let flags = &self.member.flags;
         let cluster = member::check::check(&self.member)?;
         ports::warn_of_caps(flags, &cluster);
         // This warns of an unusable key file.
         ports::tokens(flags);
 
-        if let Some(external) = &self.client_certificates {
-            external.check_as_gateway().context("can't use the certificates for client connections")?;
-            let missing = MissingHosts::in_file(&external.identity[0], &flags.advertise_client_urls.0);
-            missing.map_or(Ok(()), composition::judge_missing_hosts)?;
+        // Only warn, because the check may run on another host, or before a virtual IP is up.
+        for address in member::check::listen_addresses(flags) {
+            if let Err(error) = check_bindable(&address).await {
+                tracing::warn!(%error, "the member couldn't start on this host now");
+            }
         }
-        Ok(())
+        self.check_client_certificates()
+    }
+
+    fn check_client_certificates(&self) -> Result<()> {
+        let Some(external) = &self.client_certificates else { return Ok(()) };
+        external.check_as_gateway().context("can't use the certificates for client connections")?;
+        external.usage_defect().map_or(Ok(()), composition::refuse_usage)?;
+        let missing =
+            MissingHosts::in_file(&external.identity[0], &self.member.flags.advertise_client_urls.0);
+        missing.map_or(Ok(()), composition::judge_missing_hosts)
     }
 
     /// Lets the running member read its configuration again and check it, until the result is
@@ -94,23 +104,30 @@ impl MemberConfig {
         let sources = self.sources.clone();
         let running = member::check::Identity::of(&self.member);
         let loaded_certificates = self.client_certificates.clone();
-        let check = move || -> Result<()> {
+        let advertised = self.member.flags.advertise_client_urls.0.clone();
+        let check = move || -> Result<Vec<String>> {
             let next = MemberConfig::read(&sources.arguments, &sources.variables)?;
-            member::check::check_restart(&next.member, &running)?;
+            let added_addresses = member::check::check_restart(&next.member, &running)?;
 
-            // The gateway itself reports on the certificates that it has loaded.
-            if let Some(external) = &next.client_certificates
-                && next.client_certificates != loaded_certificates
+            // The gateway itself reports on the certificates and URLs that it is using.
+            if next.client_certificates != loaded_certificates
+                || next.member.flags.advertise_client_urls.0 != advertised
             {
-                external.check_as_gateway()?;
+                next.check_client_certificates()?;
             }
-            Ok(())
+            Ok(added_addresses)
         };
 
         Some(StartupCheck::register(move || {
             let check = check.clone();
-            StartupCheck::read_files(move || check().map(|()| None).map_err(|error| format!("{error:#}")))
-                .boxed()
+            let checks = async move {
+                let read = move || check().map_err(|error| format!("{error:#}"));
+                for address in StartupCheck::read_files(read).await? {
+                    check_bindable(&address).await?;
+                }
+                Ok(None)
+            };
+            checks.boxed()
         }))
     }
 }
@@ -146,7 +163,7 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
         let mut config = MemberConfig::read(arguments, &variables).context("can't start")?;
         config.member.begin_logging(&variables)?;
         if config.member.flags.check_config.is_on() {
-            config.check().context("the configuration is not valid")?;
+            config.check().await.context("the configuration is not valid")?;
             tracing::info!("the configuration is valid");
             return Ok(());
         }

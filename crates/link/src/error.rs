@@ -74,6 +74,16 @@ impl LinkError {
         matches!(self, LinkError::Io(error) if error.get_ref().is_some_and(|cause| cause.is::<HttpReply>()))
     }
 
+    /// Whether the connection was accepted, but the TLS handshake failed.
+    #[doc(hidden)]
+    pub fn is_tls_failure(&self) -> bool {
+        match self {
+            LinkError::Refused(HandshakeRefusal::Certificate { .. }) => true,
+            LinkError::Io(error) => error.kind() == io::ErrorKind::InvalidData && !self.is_http_reply(),
+            _ => false,
+        }
+    }
+
     /// If a peer was refused because it runs on a host that the roster doesn't list
     /// (`UnlistedHost`), returns the peer's hello and its description of its cluster. `None` for
     /// any other error.

@@ -74,8 +74,8 @@ pub use survey::{last_call, last_call_for, other_clusters, warn_of_other_cluster
 pub use tls::{
     ANY_AUTHORITY_FILE, AdvertisedHosts, CertificateFault, ClientIdentity, EXPIRY_WARNING_DAYS,
     ExternalCertificates, MissingHosts, advertised_host_warning, etcd_client_config,
-    gateway_certificate_fault, peer_certificate_fault, refusal_by_own_rules, report_expiry, trust_warning,
-    walk_der,
+    gateway_certificate_fault, gateway_usage_defect, peer_certificate_fault, refusal_by_own_rules,
+    report_expiry, trust_warning, walk_der,
 };
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,
@@ -83,4 +83,4 @@ pub use tls::{
 };
 pub use traffic::{received_bytes, sent_bytes};
 #[doc(hidden)]
-pub use trial::{FailedTrial, RESTART_TEST, answers_http, try_handshake};
+pub use trial::{FailedTrial, HttpProbe, RESTART_TEST, probe_http, try_handshake};

@@ -79,7 +79,7 @@ use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerCo
 use synod_protocol::cluster::{Cluster, Protection};
 use synod_protocol::ids::{ClientId, NodeId};
 
-pub use advertised::{AdvertisedHosts, MissingHosts, advertised_host_warning};
+pub use advertised::{AdvertisedHosts, MissingHosts, advertised_host_warning, gateway_usage_defect};
 pub(crate) use errors::{Mismatch, describe, to_io_error};
 pub use expiry::EXPIRY_WARNING_DAYS;
 use expiry::Expiry;
@@ -279,6 +279,11 @@ pub fn peer_certificate_fault(cluster: &Cluster, node: NodeId) -> Option<Certifi
 /// of `node`. `None` if it would accept them.
 pub fn refusal_by_own_rules(cluster: &Cluster, node: NodeId) -> Option<String> {
     let credentials = Source::of(cluster, &holder(node)).filter(Source::is_loaded)?.latest().ok()?;
+    own_refusal(&credentials, cluster.address(node)?)
+}
+
+/// Like [`refusal_by_own_rules`], for the `credentials` of the member at `address`.
+fn own_refusal(credentials: &Credentials, address: &str) -> Option<String> {
     let external = credentials.external.as_ref()?;
     let refusal = |[file, _]: &[PathBuf; 2], dialed| {
         let error = credentials.verify_peer(&certificates(file).ok()?, dialed, UnixTime::now()).err()?;
@@ -287,7 +292,7 @@ pub fn refusal_by_own_rules(cluster: &Cluster, node: NodeId) -> Option<String> {
 
     // If no CAs are configured, a peer verifies nothing, and so would refuse nothing.
     credentials.by_host.as_ref()?;
-    let as_server = refusal(&external.identity, Some(cluster.address(node)?));
+    let as_server = refusal(&external.identity, Some(address));
     if as_server.is_some() || !credentials.verifies_callers() {
         return as_server;
     }
@@ -310,7 +315,9 @@ pub fn gateway_certificate_fault(cluster: &Cluster) -> Option<CertificateFault> 
         }
         fault => Some(fault),
     });
-    fault.or_else(|| Some(CertificateFault::Refused(advertised::lost_hosts(cluster)?.to_string())))
+    let refusal =
+        || gateway_usage_defect(cluster).or_else(|| Some(advertised::lost_hosts(cluster)?.to_string()));
+    fault.or_else(|| refusal().map(CertificateFault::Refused))
 }
 
 /// A warning, if a process still trusts CAs that have been removed from its peer trust file.

@@ -97,20 +97,49 @@ pub async fn try_handshake(
     }
 }
 
-/// Whether a process at `address` reacts to an HTTP request within `timeout`. Any reaction counts,
-/// because a TLS port refuses the request. Connecting alone proves nothing, because the kernel also
-/// accepts connections for a process that hangs.
-pub async fn answers_http(address: &str, timeout: Duration) -> bool {
-    let ask = async {
-        let (incoming, outgoing) = stream::plain(Socket::connect(address).await.ok()?);
-        let mut stream = tokio::io::join(incoming, outgoing);
-        if stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").await.is_ok() && stream.flush().await.is_ok() {
-            // An error, such as a reset, is a reaction too.
-            let _ = stream.read_u8().await;
-        }
-        Some(())
+/// How long a probe may take to connect. It allows for one lost SYN.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a probe waits for the reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The outcome of an HTTP request without TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HttpProbe {
+    /// No connection could be made.
+    Unreachable,
+    /// The request got no reaction. The kernel also accepts connections for a process that hangs.
+    Hung,
+    /// The reply has the status 503.
+    Unavailable,
+    /// Any other reaction. It may be an error, because a TLS port refuses the request.
+    Answered,
+}
+
+/// Requests `path` from the process at `address`.
+pub async fn probe_http(address: &str, path: &str) -> HttpProbe {
+    let Ok(Ok(socket)) = tokio::time::timeout(CONNECT_TIMEOUT, Socket::connect(address)).await else {
+        return HttpProbe::Unreachable;
     };
-    matches!(tokio::time::timeout(timeout, ask).await, Ok(Some(())))
+
+    let (incoming, outgoing) = stream::plain(socket);
+    let mut stream = tokio::io::join(incoming, outgoing);
+    let mut reply = [0; "HTTP/1.0 200".len()];
+    let ask = async {
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+        stream.flush().await?;
+
+        // The refusal of a TLS port may be shorter than a status line.
+        stream.read_exact(&mut reply[..1]).await?;
+        if reply[0] == b'H' {
+            stream.read_exact(&mut reply[1..]).await?;
+        }
+        std::io::Result::Ok(())
+    };
+    match tokio::time::timeout(REPLY_TIMEOUT, ask).await {
+        Err(_) => HttpProbe::Hung,
+        Ok(_) if reply.ends_with(b" 503") => HttpProbe::Unavailable,
+        Ok(_) => HttpProbe::Answered,
+    }
 }
 
 #[cfg(test)]

@@ -65,6 +65,11 @@ impl RpcError {
     pub fn is_mismatch(&self) -> bool {
         matches!(self, RpcError::Mismatch(_)) || matches!(self, RpcError::Link(error) if error.is_mismatch())
     }
+
+    /// Whether the connection was accepted, but the TLS handshake failed.
+    pub(crate) fn is_tls_failure(&self) -> bool {
+        matches!(self, RpcError::Link(error) if error.is_tls_failure())
+    }
 }
 
 impl From<LinkError> for RpcError {

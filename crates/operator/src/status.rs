@@ -237,6 +237,7 @@ pub(crate) async fn poll(cluster: &ScopedCluster) -> Poll {
     let mut belonging = Belonging::default();
     for (node, reply) in replies {
         facts.mismatches += usize::from(reply.as_ref().is_err_and(RpcError::is_mismatch));
+        facts.tls_failures.extend(reply.as_ref().is_err_and(RpcError::is_tls_failure).then_some(node));
         silent.extend(reply.as_ref().is_err_and(RpcError::is_timeout).then_some(node));
         let status = match reply {
             Ok(_) if taken.contains_key(&node) => Err(taken[&node].clone()),

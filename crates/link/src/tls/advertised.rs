@@ -1,4 +1,5 @@
-//! Checks that a gateway's certificate names the hosts of the URLs that the gateway advertises.
+//! Checks that a gateway's certificate is meant for a server, and names the hosts of the URLs that
+//! the gateway advertises.
 //!
 //! A missing host isn't always a mistake: a load balancer may present its own certificate there, or
 //! clients may use another name. So it counts as a fault only if an earlier certificate of the
@@ -11,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use synod_protocol::Cluster;
 
+use super::fields::{Fields, Side};
 use super::{ExternalCertificates, Source, certificates, has_name};
 
 /// The hosts that a running gateway advertises. They are checked until this value is dropped.
@@ -61,6 +63,18 @@ fn certificate_file(source: &Source) -> Option<PathBuf> {
         }
         None => Some(source.file.clone()),
     }
+}
+
+/// Explains why clients refuse the certificate in `file`, if it isn't meant for a server.
+pub(super) fn usage_defect(file: &Path) -> Option<String> {
+    let defect = Fields::of(&certificates(file).ok()?[0])?.missing_purpose(Side::Server)?;
+    Some(format!("the certificate {} {defect}", file.display()))
+}
+
+/// Explains why clients refuse the gateway certificate of `cluster`, if it isn't meant for a
+/// server.
+pub fn gateway_usage_defect(cluster: &Cluster) -> Option<String> {
+    usage_defect(&certificate_file(&Source::of_gateway(cluster)?)?)
 }
 
 impl MissingHosts {

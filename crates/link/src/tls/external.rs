@@ -170,6 +170,19 @@ impl ExternalCertificates {
         Ok(self.defect_for_peers(address))
     }
 
+    /// Explains why clients refuse the gateway's certificate, if it isn't meant for a server.
+    #[doc(hidden)]
+    pub fn usage_defect(&self) -> Option<String> {
+        super::advertised::usage_defect(&self.identity[0])
+    }
+
+    /// Explains why a peer with these settings would refuse the member at `address` that has them
+    /// too. `None` if it would accept the member, or if the files can't be loaded.
+    #[doc(hidden)]
+    pub fn refusal_by_own_rules(&self, address: &str) -> Option<String> {
+        super::own_refusal(&self.trial_load(Some(address.into())).ok()?, address)
+    }
+
     fn trial_load(&self, name: Option<String>) -> Result<Credentials, CredentialsError> {
         let credentials = self.load(Source { file: PathBuf::new(), name }, None)?;
         credentials.expiry.iter().for_each(Expiry::warn_if_near);

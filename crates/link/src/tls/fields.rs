@@ -173,16 +173,22 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Explains why this certificate can't be part of a chain that `side` presents. The validity
-    /// period isn't checked. The text completes a sentence that begins with "the certificate".
-    pub(super) fn defect(&self, side: Side) -> Option<String> {
+    /// Like [`Fields::defect`], but checks only the extended key usage.
+    pub(super) fn missing_purpose(&self, side: Side) -> Option<String> {
         let (purpose, name) = match side {
             Side::Client => (rfc5280::ID_KP_CLIENT_AUTH, "clientAuth"),
             Side::Server => (rfc5280::ID_KP_SERVER_AUTH, "serverAuth"),
         };
         let has = |id: ObjectIdentifier| self.purposes.contains(&id.as_bytes());
-        if !self.purposes.is_empty() && !has(purpose) && !has(rfc5280::ANY_EXTENDED_KEY_USAGE) {
-            return Some(format!("lacks {name} in its extended key usage"));
+        let is_allowed = self.purposes.is_empty() || has(purpose) || has(rfc5280::ANY_EXTENDED_KEY_USAGE);
+        (!is_allowed).then(|| format!("lacks {name} in its extended key usage"))
+    }
+
+    /// Explains why this certificate can't be part of a chain that `side` presents. The validity
+    /// period isn't checked. The text completes a sentence that begins with "the certificate".
+    pub(super) fn defect(&self, side: Side) -> Option<String> {
+        if let Some(defect) = self.missing_purpose(side) {
+            return Some(defect);
         }
         if self.parts.serial[0] >= 0x80 {
             return Some("has a negative serial number".into());

@@ -7,6 +7,7 @@ use anyhow::Result;
 use futures::FutureExt;
 use synod_console::cluster::{ClusterFlags, check_listen};
 use synod_daemon::{Checked, NextStart, StartupCheck};
+use synod_link::CertificateFault;
 use synod_protocol::cluster::Override;
 use synod_protocol::{ClientId, Cluster};
 
@@ -37,6 +38,21 @@ pub fn check_roles(cluster: &Cluster, found: &HostRoles) -> Result<()> {
             check_listen(cluster, address)?;
         }
         synod_link::check_gateway_credentials(cluster)?;
+    }
+    Ok(())
+}
+
+/// Fails if a certificate that the server is using couldn't be loaded again. [`check_roles`] passes
+/// then, because it gets the copy in memory. But the server would start none of its roles.
+fn check_loaded_certificates(cluster: &Cluster, found: &HostRoles) -> Result<(), String> {
+    // A gateway with TLS reports on its own certificates.
+    let gateway = found.gateway.as_deref().and_then(plaintext_address).map(|_| ClientId(0).into());
+    for node in found.roles.iter().map(|role| role.node).chain(gateway) {
+        match synod_link::peer_certificate_fault(cluster, node) {
+            Some(CertificateFault::Unloadable(why)) => return Err(why),
+            Some(expired @ CertificateFault::Expired(_)) => return Err(expired.to_string()),
+            Some(CertificateFault::Refused(_) | CertificateFault::DeferredTrust) | None => {}
+        }
     }
     Ok(())
 }
@@ -74,6 +90,7 @@ impl ServerFlags {
             let gateway = found.as_ref().ok().and_then(|found| found.gateway.clone());
             let roles = found.and_then(|found| {
                 check_roles(&cluster, &found).map_err(|error| error.to_string())?;
+                check_loaded_certificates(&cluster, &found)?;
                 Ok(found.roles.into_iter().map(|role| (role.node, role.listen)).collect())
             });
             Ok(Some(NextStart { cluster, roles, gateway }))

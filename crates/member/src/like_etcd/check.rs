@@ -3,6 +3,7 @@
 //! serves. A running member repeats them to find out whether it could restart.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -46,6 +47,7 @@ pub fn check(config: &MemberConfig) -> Result<Cluster> {
         name = %record.own().name,
         "checking the configuration {origin}"
     );
+    warn_of_peer_port(&config.flags, &record);
     check_member(config, path, record).with_context(|| format!("checked {origin}"))
 }
 
@@ -55,21 +57,27 @@ pub fn check(config: &MemberConfig) -> Result<Cluster> {
 pub struct Identity {
     data_dir: PathBuf,
     peer_urls: Vec<String>,
+    flags: Flags,
 }
 
 impl Identity {
     /// The identity of a member that starts with `config`.
     pub fn of(config: &MemberConfig) -> Identity {
-        Identity { data_dir: config.data_dir.clone(), peer_urls: config.peer_urls.clone() }
+        Identity {
+            data_dir: config.data_dir.clone(),
+            peer_urls: config.peer_urls.clone(),
+            flags: config.flags.clone(),
+        }
     }
 }
 
-/// Checks whether the `running` member would start again with `config`, as the same member.
+/// Checks whether the `running` member would start again with `config`, as the same member. Returns
+/// the listen addresses that `config` adds. The caller must check that this host has them.
 ///
 /// # Errors
 /// If it would refuse to start, or if its peers wouldn't find or accept it.
 #[doc(hidden)]
-pub fn check_restart(config: &MemberConfig, running: &Identity) -> Result<()> {
+pub fn check_restart(config: &MemberConfig, running: &Identity) -> Result<Vec<String>> {
     let MemberConfig { data_dir, peer_urls, .. } = config;
     ensure!(*data_dir == running.data_dir, "its data directory has changed to {}", data_dir.display());
     check_directory(data_dir)?;
@@ -83,7 +91,91 @@ pub fn check_restart(config: &MemberConfig, running: &Identity) -> Result<()> {
         peer_urls.join(","),
         record.own().peer_urls.join(",")
     );
-    check_member(config, path, record).map(drop)
+
+    let [old, new] = [&running.flags, &config.flags].map(|flags| peer_addresses(flags, &record));
+    if !record.is_sole_voter() {
+        let advertised = address(&record.own().peer_urls[0]);
+        ensure!(
+            !abandons(advertised, &old, &new),
+            "it would listen for peers at {}, but the other members expect it at {advertised}",
+            new.join(",")
+        );
+        check_changed_peer_rules(&running.flags, &config.flags, &record)?;
+    }
+    check_member(config, path, record)?;
+
+    let in_use = [old, listen_addresses(&running.flags)].concat();
+    let mut added = [new, listen_addresses(&config.flags)].concat();
+    added.retain(|address| !in_use.contains(address));
+    Ok(added)
+}
+
+/// The TCP addresses that the `--listen-…` flags name.
+#[doc(hidden)]
+pub fn listen_addresses(flags: &Flags) -> Vec<String> {
+    let urls = [
+        flags.listen_peer_urls.or(""),
+        flags.listen_client_urls.or(""),
+        flags.listen_client_http_urls.0.clone(),
+        flags.listen_metrics_urls.0.clone(),
+    ];
+    tcp_addresses(&urls.concat())
+}
+
+/// The TCP addresses at which the member listens for peers. A member of release 0.1.1 has none,
+/// because each of its roles has its own address.
+fn peer_addresses(flags: &Flags, record: &Record) -> Vec<String> {
+    if record.own().separate.is_some() {
+        return Vec::new();
+    }
+    tcp_addresses(&plan::listen_peer_urls(flags, record.own(), record.is_sole_voter()))
+}
+
+fn tcp_addresses(urls: &[String]) -> Vec<String> {
+    let urls = urls.iter().filter(|url| !url.is_empty() && socket_path(url).is_none());
+    urls.map(|url| plan::listen_address(url)).collect()
+}
+
+fn has_port_of(advertised: &str, addresses: &[String]) -> bool {
+    addresses.iter().any(|address| plan::port(address) == plan::port(advertised))
+}
+
+/// Whether a member that listens at the `new` addresses instead of the `old` ones gives up the port
+/// or the IP address that it advertises. If the old ones already differ from it, then a proxy or
+/// NAT forwards the connections, and their destination is unknown.
+fn abandons(advertised: &str, old: &[String], new: &[String]) -> bool {
+    let socket = |address: &str| address.parse::<SocketAddr>().ok();
+    let leaves_address = socket(advertised).is_some_and(|own| {
+        old.iter().any(|it| socket(it) == Some(own))
+            && new.iter().all(|it| socket(it).is_some_and(|it| it != own))
+    });
+    leaves_address || (has_port_of(advertised, old) && !has_port_of(advertised, new))
+}
+
+fn warn_of_peer_port(flags: &Flags, record: &Record) {
+    let (advertised, addresses) = (address(&record.own().peer_urls[0]), peer_addresses(flags, record));
+    if !record.is_sole_voter() && !addresses.is_empty() && !has_port_of(advertised, &addresses) {
+        warn!(
+            address = %advertised,
+            "--listen-peer-urls lacks the advertised port, so peers reach this member only through a proxy or NAT"
+        );
+    }
+}
+
+/// Fails if the `new` flags refuse the member's own peer certificate, and the `old` ones accept it.
+/// The member would then probably refuse its peers too. A refusal alone proves nothing, because the
+/// peers' certificates may have other names or CAs.
+fn check_changed_peer_rules(old: &Flags, new: &Flags, record: &Record) -> Result<()> {
+    let security = [old, new].map(|flags| PeerSecurity::of(flags, &record.known.list, record.number));
+    let own = address(&record.own().peer_urls[0]);
+    if let [Ok(PeerSecurity::External(old)), Ok(PeerSecurity::External(new))] = security
+        && old != new
+        && let Some(refusal) = new.refusal_by_own_rules(own)
+        && old.refusal_by_own_rules(own).is_none()
+    {
+        bail!("its new peer TLS settings refuse its own certificate: {refusal}");
+    }
+    Ok(())
 }
 
 fn check_member(config: &MemberConfig, path: PathBuf, record: Record) -> Result<Cluster> {
@@ -218,4 +310,24 @@ fn check_peer_certificates(security: &PeerSecurity, record: &Record) -> Result<(
         "members that are added later will reject this member's peer certificate"
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_leaving_the_advertised_port_or_address_counts_as_a_move() {
+        for (advertised, old, new, is_move) in [
+            ("10.0.0.1:2380", "10.0.0.1:2380", "10.0.0.1:2390", true),
+            ("10.0.0.1:2380", "10.0.0.1:2380", "127.0.0.1:2380", true),
+            ("m1:2380", ":2380", ":2390", true),
+            ("10.0.0.1:2380", "10.0.0.1:2380", ":2380", false),
+            ("m1:2380", "m1:2380", "10.0.0.1:2380", false),
+            ("192.0.2.1:2380", ":2380", "10.0.0.1:2380", false),
+            ("192.0.2.1:443", "10.0.0.1:2380", "10.0.0.1:2390", false),
+        ] {
+            assert_eq!(abandons(advertised, &[old.into()], &[new.into()]), is_move, "{old} to {new}");
+        }
+    }
 }

@@ -46,6 +46,7 @@ pub struct Assessment {
     /// certificates are usable.
     pub unknown: Vec<String>,
     /// The members that don't answer this command, but that the other members don't report as down.
+    /// If no member answers, these are all members, unless the cluster is known to be stopped.
     pub unreached: Vec<String>,
     /// The members that are doing their job, which excludes acceptors with a full disk. During a
     /// partition, only the members on the first of the `sides` count.
@@ -64,6 +65,12 @@ pub struct Assessment {
     /// Whether nothing is running at the members' addresses, which are all on this host.
     #[serde(skip)]
     pub(crate) is_stopped: bool,
+    /// The processes that are running, but with which the TLS handshake fails.
+    #[serde(skip)]
+    pub(crate) tls_failures: Vec<String>,
+    /// The members that couldn't restart with their current configuration.
+    #[serde(skip)]
+    pub(crate) unable_to_restart: Vec<String>,
 }
 
 /// How many more failures of each kind the cluster tolerates. Each number assumes that there are no
@@ -137,7 +144,7 @@ impl Assessment {
             sides: sides.iter().map(names).collect(),
             problems,
             unknown: names(up.iter().filter(is_unknown)),
-            unreached: names(&facts.unreached),
+            unreached: names(if facts.is_out_of_reach() { &members } else { &facts.unreached }),
             active,
             spare_votes,
             acceptor_limit: (spare_votes == 0)
@@ -147,6 +154,8 @@ impl Assessment {
                 .then(|| spare_limits::of_learners(facts, &topology))
                 .flatten(),
             is_stopped: facts.is_stopped,
+            tls_failures: names(&facts.tls_failures),
+            unable_to_restart: names(members.iter().filter(|node| facts.has_unusable_file(**node))),
         }
     }
 

@@ -24,6 +24,8 @@ pub struct Facts {
     pub(crate) reports: BTreeMap<NodeId, HealthReport>,
     /// How many processes refuse our cluster file or certificate.
     pub(crate) mismatches: usize,
+    /// The processes that accept a connection, but with which the TLS handshake fails.
+    pub(super) tls_failures: Nodes,
     /// Whether all processes are on this host, and each of their addresses refuses connections.
     pub(super) is_stopped: bool,
     /// The problems that the poll has found in processes that answer.
@@ -59,6 +61,7 @@ impl Facts {
             answers,
             reports,
             mismatches: 0,
+            tls_failures: Nodes::new(),
             is_stopped: false,
             notes: BTreeMap::new(),
             foreign: Nodes::new(),
@@ -103,6 +106,14 @@ impl Facts {
 
     pub(super) fn down(&self) -> Nodes {
         &(&self.members() - &self.answering()) - &self.unreached
+    }
+
+    /// Whether no member answers, so that the fault may as well lie with this machine's network.
+    pub(super) fn is_out_of_reach(&self) -> bool {
+        self.answering().is_empty()
+            && !self.is_stopped
+            && self.mismatches == 0
+            && self.tls_failures.is_empty()
     }
 
     /// The members without an answer that aren't known to be down, according to the

@@ -1,7 +1,7 @@
 //! The last line of `synod status`, which sums up the assessment.
 
 use super::assessment::Assessment;
-use super::problem::{ProblemKind, join_names};
+use super::problem::{Problem, ProblemKind, join_names};
 
 /// The verdict. It repeats no line of the summary, so that a script finds each problem only once.
 pub(super) fn verdict(assessment: &Assessment) -> String {
@@ -23,9 +23,15 @@ pub(super) fn verdict(assessment: &Assessment) -> String {
 
     let mut defects = assessment.defects().peekable();
     if defects.peek().is_none() {
-        return "the cluster is healthy, and serves reads and writes".into();
+        if assessment.unable_to_restart.is_empty() {
+            return "the cluster is healthy, and serves reads and writes".into();
+        }
+        let members = join_names(&assessment.unable_to_restart, "and");
+        return format!("the cluster serves reads and writes, but {members} couldn't restart");
     }
-    let cause = match defects.find(|problem| problem.kind == ProblemKind::Down) {
+
+    let is_running = |it: &Problem| it.nodes.iter().any(|node| assessment.tls_failures.contains(node));
+    let cause = match defects.find(|problem| problem.kind == ProblemKind::Down && !is_running(problem)) {
         Some(down) => {
             format!(
                 "{} {} down",

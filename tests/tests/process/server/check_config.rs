@@ -14,6 +14,7 @@ fn the_check_reports_errors_and_warnings_and_changes_nothing() {
     let Some(scene) = Scene::new("check-config", &[]) else { return };
     scene.issue("nameless", "ca", "/CN=nameless", LEAF);
     scene.issue("expired", "ca", "/CN=expired", &format!("{HOST} -days=-1"));
+    scene.issue("dialer", "ca", "/CN=dialer", &format!("{HOST} extendedKeyUsage=clientAuth"));
     fs::create_dir_all(scene.folder.join("used/member/wal")).unwrap();
     scene.write("used/member/wal/1.wal", "");
     scene
@@ -37,6 +38,8 @@ fn the_check_reports_errors_and_warnings_and_changes_nothing() {
         ("--max-request-bytes 10485760", true, "4194304"),
         ("--max-concurrent-streams 2000000", true, "capped"),
         ("--election-timeout 20000", true, "10000"),
+        ("--listen-peer-urls https://@3", true, "lacks the advertised port"),
+        ("--cert-file dialer.crt --key-file dialer.key", false, "lacks serverAuth"),
         ("--data-dir ca.crt/data", false, "not a directory"),
         ("--name c", false, "no member called"),
         ("--listen-metrics-urls https://@1", false, "same port"),

@@ -46,6 +46,7 @@ fn a_server_needs_its_cluster_file_and_its_gateways_certificate() {
 
     let damage = [
         ("its gateway has a certificate problem", "keys/gateway.pem", String::new()),
+        ("l2.pem", "keys/l2.pem", String::new()),
         ("TOML", "own", "[".into()),
         ("[limits]", "own", format!("{file}\n[limits]\nvalue_bytes = 5000")),
         ("isn't the certificate of", "own", file.replace("first", "second")),
@@ -116,14 +117,29 @@ fn a_member_in_etcd_mode_checks_its_config_file_and_its_advertised_host() {
     until_healthy();
     assert!(check_config().0);
 
-    for (reason, text) in
-        [("--config-file etcd.yml", "[".into()), ("has changed to", config.replace("m1", "m2"))]
-    {
+    for (reason, text) in [
+        ("--config-file etcd.yml", "[".into()),
+        ("has changed to", config.replace("m1", "m2")),
+        (
+            "doesn't belong to this host",
+            config.replace("listen-client-urls: https://@0", "listen-client-urls: https://192.0.2.1:2379"),
+        ),
+        (
+            "advertised host elsewhere",
+            config.replace(
+                "advertise-client-urls: https://@0",
+                "advertise-client-urls: https://elsewhere:2379",
+            ),
+        ),
+    ] {
         scene.write("etcd.yml", &text);
         until(reason, || status().1.contains(reason));
         scene.write("etcd.yml", config);
         until_healthy();
     }
+
+    scene.issue("own", "ca", "/CN=own", &format!("{HOST} extendedKeyUsage=clientAuth"));
+    until("a failing check", || matches!(status(), (false, text) if text.contains("lacks serverAuth")));
 
     scene.issue("own", "ca", "/CN=own", "subjectAltName=DNS:elsewhere");
     let lacks_host =

@@ -12,6 +12,7 @@ use crate::status::{ClusterStatus, LaggingAcceptor, format_thousands};
 
 pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
     let mut problems = Vec::from_iter(down(facts).into_iter().chain(unreached(facts)));
+    problems.extend(tls_failures(facts));
     problems.extend(foreign_callers(facts));
     for LaggingAcceptor { id, slots } in &table.acceptors.behind {
         // The lag is only a warning, because it is inexact: it is computed from replies that were
@@ -65,18 +66,22 @@ pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
 }
 
 fn down(facts: &Facts) -> Option<Problem> {
-    let down = facts.down();
+    let down = &facts.down() - &facts.tls_failures;
     let text = match down_names(&facts.cluster, down.iter().copied(), &down).as_slice() {
         [] => return None,
         [only] => format!("{only} doesn't answer"),
         several => format!("{} don't answer", join_names(several, "and")),
     };
-    let remedy = "start the processes that are down";
+    let remedy = if facts.is_out_of_reach() {
+        "check that they are started, and that this machine can reach them"
+    } else {
+        "start the processes that are down"
+    };
     Some(ProblemKind::Down.at(Impact::Unhealthy, text).of(down).fixed_by(remedy))
 }
 
 fn unreached(facts: &Facts) -> Option<Problem> {
-    let unreached = &facts.unreached;
+    let unreached = &(&facts.unreached - &facts.tls_failures);
     let members = join_names(&down_names(&facts.cluster, unreached.iter().copied(), unreached), "and");
     let text =
         format!("this machine gets no answer from {members}, but the other members report no failure there");
@@ -84,6 +89,22 @@ fn unreached(facts: &Facts) -> Option<Problem> {
     let remedy =
         "check the network and the firewalls from this machine, or run the command on a member's host";
     (!unreached.is_empty()).then(|| problem.fixed_by(remedy))
+}
+
+/// Reports the members with which the TLS handshake fails. They are running, and the network works.
+fn tls_failures(facts: &Facts) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (kind, nodes) in
+        [(ProblemKind::Down, facts.down()), (ProblemKind::Unreached, facts.unreached.clone())]
+    {
+        let nodes = &nodes & &facts.tls_failures;
+        let Some(Err(why)) = nodes.first().and_then(|node| facts.answers.get(node)) else { continue };
+        let members = join_names(&down_names(&facts.cluster, nodes.iter().copied(), &nodes), "and");
+        let text = format!("the TLS handshake with {members} fails ({why})");
+        let remedy = "correct the certificates or the TLS settings, there or on this machine";
+        problems.push(kind.at(Impact::Unhealthy, text).of(nodes).fixed_by(remedy));
+    }
+    problems
 }
 
 /// Reports the other working clusters that have the addresses of this one's members in their

@@ -6,6 +6,7 @@ use synod_protocol::{Cluster, ClusterId, FileReport, HealthReport, Symptom};
 use super::*;
 use crate::membership::parse_node;
 use crate::status::tests::{acceptor, leading, learner, open};
+use crate::status::verdict::verdict;
 
 /// Healthy servers `h1`, `h2` and so on, of which the first leads.
 fn servers(count: u16) -> Facts {
@@ -183,4 +184,36 @@ fn another_cluster_that_dials_a_member_is_named() {
     let found = assess("a1", |it| it.claimed_by = Some(ClusterId(8)));
     assert_eq!(defects(&found), []);
     assert!(found.problems[0].text.contains(&ClusterId(8).to_string()), "{found}");
+}
+
+#[test]
+fn a_failed_tls_handshake_is_blamed_on_neither_the_process_nor_the_network() {
+    for is_vouched_for in [false, true] {
+        let mut facts = servers(3);
+        for node in nodes("a3 p3 l3") {
+            facts.answers.insert(node, Err("unknown CA".into()));
+            facts.reports.remove(&node);
+            facts.tls_failures.insert(node);
+            facts.unreached.extend(is_vouched_for.then_some(node));
+        }
+
+        let found = Assessment::of(&facts);
+        let text = found.defects().map(ToString::to_string).collect::<String>() + &verdict(&found);
+        assert!(text.contains("with server h3:1 fails (unknown CA); correct the certificates"), "{text}");
+        assert!(!text.contains("down") && !text.contains("network"), "{text}");
+    }
+}
+
+#[test]
+fn without_any_answer_no_member_is_said_to_be_down() {
+    let found = Assessment::of(&Facts::new(servers(3).cluster, [].into(), [].into()));
+    assert_eq!((found.outage().unwrap().kind, found.unreached.len()), (ProblemKind::NoAnswer, 9));
+    assert!(found.problems.iter().all(|it| !it.to_string().contains("are down")), "{:?}", found.problems);
+}
+
+#[test]
+fn a_cluster_whose_members_could_not_restart_is_not_called_healthy() {
+    let found = assess("a1 a2", |it| it.files.as_mut().unwrap().is_unusable = true);
+    assert_eq!(defects(&found), []);
+    assert_eq!(verdict(&found), "the cluster serves reads and writes, but a1 and a2 couldn't restart");
 }
