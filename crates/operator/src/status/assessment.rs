@@ -144,7 +144,7 @@ impl Assessment {
             sides: sides.iter().map(names).collect(),
             problems,
             unknown: names(up.iter().filter(is_unknown)),
-            unreached: names(if facts.is_out_of_reach() { &members } else { &facts.unreached }),
+            unreached: names(&facts.unreached),
             active,
             spare_votes,
             acceptor_limit: (spare_votes == 0)

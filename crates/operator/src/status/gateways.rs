@@ -103,7 +103,13 @@ fn problem(address: &str, fault: Fault, is_listed: bool, current: &Cluster, know
     let shown = address.escape_debug();
     let problem = if matches!(fault, Fault::Hung) {
         let text = format!("the gateway at {shown} accepts connections, but doesn't answer");
-        ProblemKind::Gateway.at(Impact::Unhealthy, text).fixed_by("restart it if it hangs; see its log")
+        // A proxy that routes by the TLS server name may ignore the probe, which is plain text.
+        let urls = known.running.iter().flat_map(|card| &card.client_urls);
+        let has_tls =
+            urls.filter_map(|url| url.strip_prefix("https://")).any(|it| it.trim_end_matches('/') == address);
+        let may_be_proxy = has_tls && current.nodes().all(|(_, at)| split(at).0 != split(address).0);
+        let impact = if may_be_proxy { Impact::Warning } else { Impact::Unhealthy };
+        ProblemKind::Gateway.at(impact, text).fixed_by("restart it if it hangs; see its log")
     } else if matches!(fault, Fault::Disconnected) {
         let text = format!("the gateway at {shown} has left the cluster, although that address answers");
         let remedy = "check that it runs, and check its log, its cluster file and its network";

@@ -207,7 +207,7 @@ fn a_failed_tls_handshake_is_blamed_on_neither_the_process_nor_the_network() {
 #[test]
 fn without_any_answer_no_member_is_said_to_be_down() {
     let found = Assessment::of(&Facts::new(servers(3).cluster, [].into(), [].into()));
-    assert_eq!((found.outage().unwrap().kind, found.unreached.len()), (ProblemKind::NoAnswer, 9));
+    assert_eq!((found.outage().unwrap().kind, found.unreached.len()), (ProblemKind::NoAnswer, 0));
     assert!(found.problems.iter().all(|it| !it.to_string().contains("are down")), "{:?}", found.problems);
 }
 
