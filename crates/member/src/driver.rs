@@ -105,6 +105,9 @@ pub fn run_found_roles(
     })
 }
 
+const RESTART_WITH_CARE: &str = "this member was waiting to rejoin its cluster. Restart it only while that cluster is \
+                                 reachable, or it may help to form a new, empty one";
+
 /// Runs a member in etcd mode until `stop` completes.
 ///
 /// # Errors
@@ -124,7 +127,7 @@ pub fn run_like_etcd(
         ended.map_err(|error| {
             let is_restarted = matches!(error.downcast_ref(), None | Some(Failure::Fatal(_)));
             if is_restarted && machine.remembers_cluster() {
-                return Failure::data(format!("{error:#}")).into();
+                return Failure::data(format!("{error:#}\nhint: {RESTART_WITH_CARE}")).into();
             }
             error
         })

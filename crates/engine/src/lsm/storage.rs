@@ -49,8 +49,8 @@ pub struct DiskStorage {
     /// durable.
     frozen: Option<Overlay>,
     spill_thread: Option<SpillThread>,
-    /// Whether a snapshot is being loaded. Only then do spills run on another thread. Nobody reads
-    /// the tree meanwhile, so no reply depends on that thread's timing.
+    /// Whether a snapshot is being loaded. Only then do spills run on another thread. Lookups find
+    /// the spilled writes in `frozen` meanwhile, so no result depends on that thread's timing.
     is_loading: bool,
     prefetcher: Prefetcher,
     gaps: RefCell<Gaps>,
