@@ -188,19 +188,25 @@ mod tests {
     fn a_failed_write_of_the_members_is_retried_later() {
         let directory = std::env::temp_dir().join(format!("synod-members-{}", std::process::id()));
         let members = Members { cluster: None, rosters: synod_protocol::Rosters::default() };
+        fs::create_dir(&directory).unwrap();
         let mut files = RestartFiles {
             directory: directory.clone(),
+            identity: identity(&directory),
             roster_number: 0,
             stored_members: None,
             failed_at: None,
         };
 
-        // The directory is missing, so the write fails.
+        // Another directory has taken its place, so the write fails.
+        let hidden = directory.with_extension("hidden");
+        fs::rename(&directory, &hidden).unwrap();
+        fs::create_dir(&directory).unwrap();
         files.write_members(members.clone());
+        assert!(!directory.join(MEMBERS).exists(), "it wrote into the other directory");
         files.failed_at = files.failed_at.map(|failed_at| failed_at - 2 * RETRY_INTERVAL);
         assert!(files.is_retry_due(), "the write is never retried");
 
-        fs::create_dir(&directory).unwrap();
+        fs::rename(&hidden, &directory).unwrap();
         files.write_members(members.clone());
         let stored = decode(&fs::read(directory.join(MEMBERS)).unwrap());
         fs::remove_dir_all(&directory).unwrap();
