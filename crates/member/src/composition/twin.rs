@@ -91,10 +91,7 @@ impl Calls<'_> {
             // counts as a claim.
             let is_listed = introduction.as_ref().is_none_or(|it| it.lists_receiver);
             let own_layout = Layout::of(self.server.own_cluster().nodes());
-            // A member that doesn't vote isn't in the layout, but it connects too.
-            let is_unlisted_caller = self.server.own_cluster().nodes().all(|(node, _)| node != hello.from);
-            let has_other_members = is_unlisted_caller
-                || introduction.as_ref().is_none_or(|it| !it.layout.is_within(&own_layout));
+            let has_other_members = introduction.as_ref().is_none_or(|it| !it.layout.is_within(&own_layout));
             let caller =
                 introduction.and_then(|it| it.profile()).or(hello.standing.cluster.map(Profile::new));
             let Some(caller) = caller else { continue };
