@@ -199,8 +199,12 @@ impl CallContext {
 
         validate_range(&request)?;
         let mut pager = Box::new(RangeCursor::new(self, request.clone(), ResponseHeader::default()).pager());
-        let (header, first) = join(self.range_header(&request), pager.next(Some(share))).await;
-        let (header, mut first) = (header?, first?);
+        // The future owns the pager, so a reply for which there is no memory is dropped at once,
+        // and not only when the header has arrived.
+        let first = async move { pager.next(Some(share)).await.map(|first| (first, pager)) };
+        let (header, first) = join(self.range_header(&request), first).await;
+        let header = header?;
+        let (mut first, mut pager) = first?;
         pager.set_header(header, &mut first);
         Ok((first, RangePager::KeyOrderPager(pager)))
     }

@@ -14,6 +14,9 @@ use crate::util::lock;
 
 /// Maximum bytes of responses in one write.
 const WRITE_BATCH_BYTES: Cap<usize> = Cap::size(128 << 10, 100..=2_000);
+/// The largest buffer that a connection keeps between responses. No memory limit counts it, and
+/// there may be thousands of idle connections.
+const IDLE_BUFFER_BYTES: usize = 4 << 10;
 
 /// The buffer to which the HTTP server writes instead of the socket. It only works inside
 /// [`write_batched`], which sends the bytes and wakes the task when the buffer has space again.
@@ -86,6 +89,8 @@ impl WriteBuffer {
             // The buffer was full, so the HTTP server may be waiting for space. Wake its task,
             // which runs again after the other connections have had their turn.
             context.waker().wake_by_ref();
+        } else if bytes.capacity() > IDLE_BUFFER_BYTES {
+            *bytes = Vec::new();
         }
         bytes.clear();
         *written = 0;
@@ -125,6 +130,16 @@ impl AsyncWrite for WriteBuffer {
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
+}
+
+#[tokio::test]
+async fn i14_an_idle_connection_keeps_no_large_buffer() {
+    let serve = |mut buffer: WriteBuffer| async move {
+        buffer.write_all(&vec![0; 500_000]).await.unwrap();
+        buffer
+    };
+    let buffer = write_batched(tokio::io::sink(), &Unsent::default(), serve).await.unwrap();
+    assert!(lock(&buffer.0).bytes.capacity() <= IDLE_BUFFER_BYTES);
 }
 
 #[tokio::test]
