@@ -19,6 +19,7 @@ use synod_client::rights::{Actor, ROOT, Rights};
 use synod_client::{At, CallError, Client, Consistency, Failure, KeyRange, Outcome, Refusal};
 use synod_protocol::command::Operation;
 use synod_protocol::{Receipt, Revision};
+use tokio::sync::SemaphorePermit;
 use tonic::{Code, Status};
 
 use crate::api::etcdserverpb::ResponseHeader;
@@ -28,6 +29,7 @@ use crate::convert::etcd_revision;
 use crate::count_cache::CountCache;
 use crate::error::EtcdError;
 use crate::limits::CallerLimiter;
+use crate::limits::request_size::LARGE_MESSAGE_BYTES;
 use crate::membership::Membership;
 use crate::membership::poller::ClusterPoller;
 use crate::settings::REQUEST_TIMEOUT;
@@ -79,6 +81,19 @@ pub(crate) struct CallContext {
 }
 
 impl CallContext {
+    /// Waits until a write of `bytes` may be sent to the cluster. Keep the result until the cluster
+    /// has answered. Small writes never wait.
+    pub(crate) async fn admit_write(
+        &self,
+        bytes: usize,
+    ) -> Result<Option<[SemaphorePermit<'_>; 2]>, EtcdError> {
+        if bytes <= LARGE_MESSAGE_BYTES {
+            return Ok(None);
+        }
+        let permits = Box::pin(tokio::time::timeout(REQUEST_TIMEOUT, self.limiter.begin_write(bytes)));
+        permits.await.map_err(|_| EtcdError::TimedOut)
+    }
+
     /// Runs a write that the storage quota may reject.
     ///
     /// In etcd mode, a member sets the cluster's quota from its flags. If the member started

@@ -43,6 +43,9 @@ const QUOTA_BYTES_PER_SCAN: usize = 8 << 20;
 /// passes, and of jobs on blocking threads. Each limit is the process's memory limit divided by
 /// this size, but at least two. For example, 1 GiB allows 8 of each.
 const MEMORY_BYTES_PER_JOB: u64 = 128 << 20;
+/// The process's memory limit is divided by this number to get its *write window*: the total size
+/// of the [large writes](CallerLimiter::begin_write) in flight. One tenant can use half of it.
+const WRITE_WINDOW_DIVISOR: u64 = 32;
 
 /// A tenant: the unit of fair scheduling and of the memory quota.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -68,6 +71,10 @@ pub(crate) struct Limiters {
     /// Permits for jobs on blocking threads. Each job takes memory for a stack and for a copy of
     /// its message.
     offloaded_jobs: Arc<Semaphore>,
+    /// The write window. One permit is one byte.
+    writes: Semaphore,
+    /// The part of the write window that one tenant can use.
+    tenant_write_bytes: usize,
 }
 
 /// The limits of one tenant, across all its connections.
@@ -90,6 +97,8 @@ pub(crate) struct CallerLimiter {
     scans: Semaphore,
     /// The permit for the tenant's sorted pass.
     sorts: Semaphore,
+    /// The tenant's part of the write window.
+    writes: Semaphore,
     /// Permits for the tenant's expensive jobs, of which two may run at once: see
     /// [`CallerLimiter::begin_job`] and [`CallerLimiter::offload`].
     jobs: Arc<Semaphore>,
@@ -104,6 +113,7 @@ impl Limiters {
     pub(crate) fn new(tuning: &Tuning, memory_bytes: u64) -> Arc<Limiters> {
         let quota_bytes = usize::try_from(tuning.held_bytes).unwrap_or(usize::MAX);
         let max_jobs = (memory_bytes / MEMORY_BYTES_PER_JOB).clamp(2, 1 << 20) as usize;
+        let write_bytes = (memory_bytes / WRITE_WINDOW_DIVISOR).clamp(8 << 20, 256 << 20) as usize;
         Arc::new(Limiters {
             quantum_bytes: quantum_bytes(tuning),
             callers: Mutex::default(),
@@ -113,6 +123,8 @@ impl Limiters {
             scans: Semaphore::new(max_jobs),
             sorts: Semaphore::new(max_jobs),
             offloaded_jobs: Semaphore::new(max_jobs).into(),
+            writes: Semaphore::new(write_bytes),
+            tenant_write_bytes: write_bytes / 2,
         })
     }
 
@@ -140,6 +152,7 @@ impl Limiters {
             shares: 0.into(),
             scans: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_SCAN).clamp(2, 1 << 20)),
             sorts: Semaphore::new(1),
+            writes: Semaphore::new(self.tenant_write_bytes),
             jobs: Semaphore::new(2).into(),
             password_checks: Semaphore::new(2),
             authorized_at: None.into(),
@@ -187,8 +200,9 @@ impl CallerLimiter {
         }
     }
 
-    /// The data that the tenant's responses may hold. Data counts twice because of its encoded
-    /// copy. So this is half of the memory quota, or what requests and watches have left of it.
+    /// The data that the tenant's responses of one size class may hold. Data counts twice because
+    /// of its encoded copy. So this is half of the memory quota, or what requests and watches have
+    /// left of it.
     fn allowance(&self) -> usize {
         let quota_bytes = self.shared.quota_bytes;
         quota_bytes.saturating_sub(self.reserved_bytes.load(Relaxed)).min(quota_bytes / 2) / 2
@@ -285,6 +299,19 @@ mod tests {
         assert!(greedy.reserve(100 << 20).is_err());
         drop(reserve);
         assert!(second.reserve(128 << 20).is_ok());
+    }
+
+    #[test]
+    fn i14_large_writes_wait_for_a_window_of_which_a_tenant_gets_half() {
+        let shared = Limiters::new(&Tuning::default(), 256 << 20);
+        let [busy, second, third] = [1, 2, 3].map(|name| shared.of(Caller::User(name.to_string())));
+        let first = busy.begin_write(100 << 20).now_or_never().expect("the largest write never begins");
+        assert!(busy.begin_write(1 << 20).now_or_never().is_none(), "A8: one tenant takes the window");
+
+        let _second = second.begin_write(4 << 20).now_or_never().expect("A8: another tenant waits");
+        assert!(third.begin_write(1 << 20).now_or_never().is_none(), "I14: the window has no limit");
+        drop(first);
+        assert!(third.begin_write(1 << 20).now_or_never().is_some());
     }
 
     #[test]

@@ -175,11 +175,14 @@ impl CallContext {
                 plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
             }
 
+            let bytes = prost::Message::encoded_len(request) + kept_bytes;
+            let is_last = attempt >= UNEXPLAINED_REFUSALS;
+
             // For a linearizable transaction, use reads only in the first attempt. Reads can fail
             // if a compaction removes their revision, so all retries go through the log.
             let outcome = match as_reads.filter(|_| attempt == 0 || is_serializable) {
                 Some(consistency) => Box::pin(self.evaluate(&plan, consistency, share)).await?,
-                None => match self.commit(&plan, &mut form, attempt >= UNEXPLAINED_REFUSALS, share).await {
+                None => match self.commit(&plan, bytes, &mut form, is_last, share).await {
                     Err(EtcdError::Denied) if !leases.is_empty() => {
                         was_denied = true;
                         None
@@ -214,8 +217,8 @@ impl CallContext {
         Err(EtcdError::Busy)
     }
 
-    /// Runs a plan through the cluster's log. Returns `None` if the plan had no effect and must run
-    /// again.
+    /// Runs a plan through the cluster's log. `bytes` is the size of its keys and values. Returns
+    /// `None` if the plan had no effect and must run again.
     ///
     /// The plan may contain an operation that is known to fail, an `Operation::Refused`. It is
     /// encoded as two puts of the same key, so the cluster answers `DuplicateKey` if that operation
@@ -224,11 +227,16 @@ impl CallContext {
     async fn commit(
         &self,
         plan: &Plan,
+        bytes: usize,
         form: &mut Form,
         is_last: bool,
         share: &mut Share,
     ) -> Result<Option<TxnOutcome>, EtcdError> {
-        match self.under_current_quota(|| self.client.txn(plan.to_txn())).await {
+        let permits = self.admit_write(bytes).await?;
+        let committed = self.under_current_quota(|| self.client.txn(plan.to_txn())).await;
+        drop(permits);
+
+        match committed {
             Err(CallError::Failed(Failure::Refused(Refusal::Unsound | Refusal::ValueTooLong { .. })))
                 if *form == Form::Cheapest =>
             {

@@ -19,6 +19,7 @@ impl CallContext {
     pub(crate) async fn put(&self, request: PutRequest, share: &mut Share) -> Result<PutResponse, EtcdError> {
         let is_plain = !(request.prev_kv || request.ignore_value || request.ignore_lease);
         if is_plain && request.lease == 0 && !request.key.is_empty() {
+            let _permits = self.admit_write(request.value.len()).await?;
             let put = || self.client.put(request.key.clone(), request.value.clone());
             let revision = self.under_current_quota(put).await?.value;
             return Ok(PutResponse { header: self.header(revision), prev_kv: None });

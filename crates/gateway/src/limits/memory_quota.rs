@@ -108,6 +108,16 @@ impl CallerLimiter {
         Some([self.sorts.acquire().await.ok()?, self.shared.sorts.acquire().await.ok()?])
     }
 
+    /// Waits until the tenant may send a large write of `bytes` to the cluster. The quota counts a
+    /// request once, but a write in flight is copied several times on its way into the log.
+    pub(crate) async fn begin_write(&self, bytes: usize) -> Option<[SemaphorePermit<'_>; 2]> {
+        let bytes = bytes.min(self.shared.tenant_write_bytes) as u32;
+        Some([
+            self.writes.acquire_many(bytes).await.ok()?,
+            self.shared.writes.acquire_many(bytes).await.ok()?,
+        ])
+    }
+
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, EtcdError> {
         let mut reservation = self.empty_reservation();
         reservation.grow(bytes).map(|()| reservation)
