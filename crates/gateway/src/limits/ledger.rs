@@ -1,27 +1,50 @@
 //! Decides which response gets memory from the [response budget](super::response_budget) next.
 //!
-//! Each tenant's waiting responses form a FIFO queue, and the tenants take turns in round-robin
+//! A tenant has one *account* for each size class, so that its gets and watch events never queue
+//! behind its lists. This is size-interval task assignment (Harchol-Balter et al., 1999).
+//!
+//! Each account's waiting responses form a FIFO queue, and the accounts take turns in round-robin
 //! order. If the next response doesn't fit, freed memory is saved for it, so it can't starve. Later
 //! responses may *overtake* it only with a spare part of the budget that even the largest response
 //! doesn't need. This is backfilling, as in the EASY scheduler (Lifka, 1995).
 //!
-//! Each tenant must leave memory free in proportion to the memory that it holds, so that others
+//! Each account must leave memory free in proportion to the memory that it holds, so that others
 //! find some at once (rule A8). These are the dynamic thresholds of Choudhury and Hahne (1998).
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use tokio::sync::oneshot;
 
-/// A tenant may have this many responses in flight even if they exceed its allowance. Otherwise,
+/// The upper bounds of all size classes but the last. The first class has most gets and watch
+/// events, the second has the largest values, and the last has the lists of several pages.
+const CLASS_BYTES: [usize; 2] = [256 << 10, 2 << 20];
+/// An account may have this many responses in flight even if they exceed its allowance. Otherwise,
 /// with a small memory quota, one slow client would hold up all other clients of its tenant.
 const MIN_RESPONSES: usize = 4;
-/// A response up to this size may overtake the waiting responses of its own tenant too.
+/// A response up to this size may overtake the waiting responses of its own account too.
 const MODEST_BYTES: usize = 64 << 10;
 
 /// The size of the largest share of a budget. Of the other three elevenths, one is that share's
 /// margin, and two are the spare part.
 pub(super) fn max_share_bytes(total_bytes: usize) -> usize {
     total_bytes / 11 * 8
+}
+
+/// The size class of a response that holds `bytes`, or waits for them.
+pub(super) fn size_class(bytes: usize) -> usize {
+    CLASS_BYTES.partition_point(|bound| *bound < bytes)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct AccountId {
+    tenant: u64,
+    class: usize,
+}
+
+impl AccountId {
+    fn new(tenant: u64, bytes: usize) -> AccountId {
+        AccountId { tenant, class: size_class(bytes) }
+    }
 }
 
 /// The memory that one response holds.
@@ -35,12 +58,17 @@ pub(super) struct Holding {
 /// A response's request for memory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Claim {
-    /// Identifies the tenant.
-    pub(super) account: u64,
+    pub(super) tenant: u64,
     /// The memory that the response wants to hold in total.
     pub(super) bytes: usize,
-    /// The tenant's other responses must hold less than this.
+    /// The account's other responses must hold less than this.
     pub(super) allowance: usize,
+}
+
+impl Claim {
+    fn account(self) -> AccountId {
+        AccountId::new(self.tenant, self.bytes)
+    }
 }
 
 #[derive(Debug)]
@@ -49,7 +77,7 @@ struct Waiter {
     granted: oneshot::Sender<Holding>,
 }
 
-/// One tenant's use of the budget.
+/// One tenant's use of the budget for the responses of one size class.
 #[derive(Debug, Default)]
 struct Account {
     bytes: usize,
@@ -68,11 +96,11 @@ pub(super) struct Ledger {
     used_bytes: usize,
     /// The part of `used_bytes` that responses have taken by overtaking.
     spare_bytes: usize,
-    /// The tenants that hold memory or wait for it.
-    accounts: HashMap<u64, Account>,
-    /// The tenants with waiting responses, in the order of their turns.
-    turns: VecDeque<u64>,
-    /// Whether a response waits for the budget itself, and not only for its tenant's allowance.
+    /// The accounts that hold memory or wait for it.
+    accounts: HashMap<AccountId, Account>,
+    /// The accounts with waiting responses, in the order of their turns.
+    turns: VecDeque<AccountId>,
+    /// Whether a response waits for the budget itself, and not only for its account's allowance.
     is_blocked: bool,
     last_ticket: u64,
 }
@@ -92,18 +120,16 @@ impl Ledger {
     }
 
     /// Whether any response waits for memory that this tenant could free.
-    pub(super) fn is_contested(&self, account: u64) -> bool {
-        self.accounts
-            .get(&account)
-            .is_some_and(|own| own.bytes > 0 && (self.is_blocked || !own.waiting.is_empty()))
+    pub(super) fn is_contested(&self, tenant: u64) -> bool {
+        self.accounts_of(tenant).any(|own| own.bytes > 0 && (self.is_blocked || !own.waiting.is_empty()))
     }
 
     /// Whether three quarters of the budget are free and aren't being saved for a waiting response,
     /// and the tenant holds less than `max_bytes`.
-    pub(super) fn has_plenty(&self, account: u64, max_bytes: usize) -> bool {
+    pub(super) fn has_plenty(&self, tenant: u64, max_bytes: usize) -> bool {
         !self.is_blocked
             && self.used_bytes <= self.total_bytes / 4
-            && self.others(account, Holding::default()).0 < max_bytes
+            && self.accounts_of(tenant).map(|own| own.bytes).sum::<usize>() < max_bytes
     }
 
     /// Raises `held` to the claim, if that is possible without waiting. `has_turn` says that the
@@ -113,7 +139,7 @@ impl Ledger {
             return None;
         }
 
-        let is_behind_own = self.accounts.get(&claim.account).is_some_and(|own| !own.waiting.is_empty());
+        let is_behind_own = self.accounts.get(&claim.account()).is_some_and(|own| !own.waiting.is_empty());
         if has_turn || !(is_behind_own || self.is_blocked) {
             return Some(self.grow(claim, held));
         }
@@ -123,31 +149,45 @@ impl Ledger {
 
     /// Raises `held` to the claim, even if the budget is exhausted.
     pub(super) fn grow(&mut self, claim: Claim, held: Holding) -> Holding {
-        let account = self.accounts.entry(claim.account).or_default();
-        account.bytes += claim.bytes - held.bytes;
-        account.responses += usize::from(held.bytes == 0);
-        self.used_bytes += claim.bytes - held.bytes;
+        self.rebook(claim.tenant, held.bytes, claim.bytes);
+        // A response that has outgrown its class makes room in that class.
+        if held.bytes > 0 && size_class(held.bytes) != size_class(claim.bytes) {
+            self.serve_waiters();
+        }
         Holding { bytes: claim.bytes, ..held }
     }
 
     /// Lowers `held` to `bytes`, and passes the freed memory on to the waiting responses.
-    pub(super) fn shrink(&mut self, account: u64, held: Holding, bytes: usize) -> Holding {
+    pub(super) fn shrink(&mut self, tenant: u64, held: Holding, bytes: usize) -> Holding {
         let kept = Holding { bytes, spare_bytes: held.spare_bytes.min(bytes) };
-        self.used_bytes -= held.bytes - kept.bytes;
         self.spare_bytes -= held.spare_bytes - kept.spare_bytes;
-
-        let own = self.accounts.get_mut(&account).expect("I14: a tenant that holds memory has an account");
-        own.bytes -= held.bytes - kept.bytes;
-        own.responses -= usize::from(bytes == 0);
-        if own.bytes == 0 && own.waiting.is_empty() {
-            self.accounts.remove(&account);
-        }
+        self.rebook(tenant, held.bytes, bytes);
 
         self.serve_waiters();
         kept
     }
 
-    /// Returns a number that places a response behind all earlier responses of its tenant.
+    /// Records that a response holds `new_bytes` instead of `old_bytes`.
+    fn rebook(&mut self, tenant: u64, old_bytes: usize, new_bytes: usize) {
+        self.used_bytes = self.used_bytes - old_bytes + new_bytes;
+        if new_bytes > 0 {
+            let own = self.accounts.entry(AccountId::new(tenant, new_bytes)).or_default();
+            own.bytes += new_bytes;
+            own.responses += 1;
+        }
+
+        if old_bytes > 0 {
+            let account = AccountId::new(tenant, old_bytes);
+            let own = self.accounts.get_mut(&account).expect("I14: a response with memory has an account");
+            own.bytes -= old_bytes;
+            own.responses -= 1;
+            if own.bytes == 0 && own.waiting.is_empty() {
+                self.accounts.remove(&account);
+            }
+        }
+    }
+
+    /// Returns a number that places a response behind all earlier responses of its account.
     pub(super) fn next_ticket(&mut self) -> u64 {
         self.last_ticket += 1;
         self.last_ticket
@@ -157,9 +197,9 @@ impl Ledger {
     /// cause a deadlock.
     pub(super) fn enqueue(&mut self, ticket: u64, claim: Claim) -> oneshot::Receiver<Holding> {
         let (granted, receiver) = oneshot::channel();
-        let own = self.accounts.entry(claim.account).or_default();
+        let own = self.accounts.entry(claim.account()).or_default();
         if own.waiting.is_empty() {
-            self.turns.push_back(claim.account);
+            self.turns.push_back(claim.account());
         }
         own.waiting.insert(ticket, Waiter { claim, granted });
 
@@ -168,7 +208,8 @@ impl Ledger {
     }
 
     /// Removes a response from the queue, if it is still there.
-    pub(super) fn leave(&mut self, account: u64, ticket: u64) {
+    pub(super) fn leave(&mut self, ticket: u64, claim: Claim) {
+        let account = claim.account();
         let Some(own) = self.accounts.get_mut(&account) else { return };
         if own.waiting.remove(&ticket).is_none() {
             return;
@@ -191,9 +232,9 @@ impl Ledger {
         let mut index = 0;
         while let Some(&account) = self.turns.get(index) {
             let first = self.accounts.get(&account).and_then(|own| own.waiting.first_key_value());
-            let claim = first.expect("A8: a tenant that has a turn has a waiting response").1.claim;
+            let claim = first.expect("A8: an account that has a turn has a waiting response").1.claim;
 
-            // A tenant at its own limit keeps its place, but holds up no other tenant.
+            // An account at its own limit keeps its place, but holds up no other account.
             if !self.is_allowed(claim, nothing) {
                 index += 1;
                 continue;
@@ -224,23 +265,31 @@ impl Ledger {
         Holding { spare_bytes: held.spare_bytes + more, ..self.grow(claim, held) }
     }
 
-    /// The bytes and the number of a tenant's responses, apart from the one that holds `held`.
-    fn others(&self, account: u64, held: Holding) -> (usize, usize) {
-        let own = self.accounts.get(&account);
-        own.map_or((0, 0), |own| (own.bytes - held.bytes, own.responses - usize::from(held.bytes > 0)))
+    fn accounts_of(&self, tenant: u64) -> impl Iterator<Item = &Account> {
+        (0..=CLASS_BYTES.len()).filter_map(move |class| self.accounts.get(&AccountId { tenant, class }))
+    }
+
+    /// The bytes and the number of the responses in the claim's account, apart from the one that
+    /// holds `held`.
+    fn others(&self, claim: Claim, held: Holding) -> (usize, usize) {
+        let Some(own) = self.accounts.get(&claim.account()) else { return (0, 0) };
+        if held.bytes > 0 && size_class(held.bytes) == size_class(claim.bytes) {
+            return (own.bytes - held.bytes, own.responses - 1);
+        }
+        (own.bytes, own.responses)
     }
 
     /// Whether the tenant's memory quota allows another response.
     fn is_allowed(&self, claim: Claim, held: Holding) -> bool {
-        let (bytes, responses) = self.others(claim.account, held);
+        let (bytes, responses) = self.others(claim, held);
         bytes < claim.allowance || (responses < MIN_RESPONSES && bytes < self.quota_bytes)
     }
 
     /// Whether the claim leaves enough of the budget free: its margin, and a quarter of the
-    /// tenant's other responses.
+    /// account's other responses.
     fn fits(&self, claim: Claim, held: Holding) -> bool {
         let free_bytes = self.total_bytes.saturating_sub(self.used_bytes - held.bytes);
-        self.with_margin(claim.bytes) + self.others(claim.account, held).0 / 4 <= free_bytes
+        self.with_margin(claim.bytes) + self.others(claim, held).0 / 4 <= free_bytes
     }
 
     fn has_spare(&self, claim: Claim, held: Holding) -> bool {

@@ -70,12 +70,13 @@ pub(crate) struct Share {
 struct Place<'a> {
     share: &'a mut Share,
     ticket: u64,
+    claim: Claim,
     granted: oneshot::Receiver<Holding>,
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        self.share.limiter.ledger().leave(self.share.limiter.account, self.ticket);
+        self.share.limiter.ledger().leave(self.ticket, self.claim);
         // The memory may have been granted just now. The share must then return it.
         if let Ok(holding) = self.granted.try_recv() {
             self.share.hold(holding);
@@ -154,6 +155,16 @@ impl Share {
             self.remove_buffer(bytes);
         }
         is_added
+    }
+
+    /// Makes this a share for `bytes` of buffers that the response could do without. Returns false
+    /// if they don't fit, or if other responses are waiting for the memory.
+    pub(crate) fn try_read_ahead(&mut self, bytes: usize) -> bool {
+        if bytes > self.max_bytes() || self.check_quota(bytes).is_err() || self.limiter.is_contested() {
+            return false;
+        }
+        self.rewind(0);
+        self.add_buffer(bytes).is_ok()
     }
 
     /// Records that `bytes` of the buffers aren't needed after all.
@@ -245,8 +256,9 @@ impl Share {
     async fn wait_for(&mut self, bytes: usize) -> Result<(), EtcdError> {
         let limiter = Arc::clone(&self.limiter);
         let ticket = *self.ticket.get_or_insert_with(|| limiter.ledger().next_ticket());
-        let granted = limiter.ledger().enqueue(ticket, self.claim(bytes));
-        let mut place = Place { share: self, ticket, granted };
+        let claim = self.claim(bytes);
+        let granted = limiter.ledger().enqueue(ticket, claim);
+        let mut place = Place { share: self, ticket, claim, granted };
 
         let mut moved_at = Instant::now();
         loop {
@@ -270,7 +282,7 @@ impl Share {
     }
 
     fn claim(&self, bytes: usize) -> Claim {
-        Claim { account: self.limiter.account, bytes, allowance: self.limiter.allowance() }
+        Claim { tenant: self.limiter.account, bytes, allowance: self.limiter.allowance() }
     }
 
     /// Takes enough memory from the budget for the bytes added so far, or fails without waiting.
@@ -330,6 +342,7 @@ mod tests {
     use synod_protocol::tuning::Tuning;
 
     use super::*;
+    use crate::limits::ledger::size_class;
     use crate::limits::{Caller, Limiters};
 
     const MIB: usize = 1 << 20;
@@ -378,6 +391,35 @@ mod tests {
         assert!(waiting.as_mut().now_or_never().is_none());
         let large = take(&other, 20 * MIB).now_or_never().expect("A8: another tenant waits");
         assert!(large.is_ok() && greedy.is_contested() && !other.is_contested());
+    }
+
+    #[tokio::test]
+    async fn a8_gets_and_events_do_not_wait_behind_their_tenants_lists() {
+        // The lists are limited first by the tenant's quota, and then by the budget.
+        for held_bytes in [32 << 20, 256 << 20] {
+            let [tenant] = callers(held_bytes);
+            let lists = fill(&tenant, 4 * MIB);
+            let mut waiting = pin!(take(&tenant, 4 * MIB));
+            assert!(waiting.as_mut().now_or_never().is_none());
+
+            let gets = [10_000, 200_000, 3 * MIB / 2].map(|bytes| take(&tenant, bytes).now_or_never());
+            assert!(gets.iter().all(|get| matches!(get, Some(Ok(_)))), "A8: a get waits behind lists");
+            drop(lists);
+            assert!(matches!(waiting.now_or_never(), Some(Ok(_))), "A8: a list waits behind gets");
+        }
+    }
+
+    #[tokio::test]
+    async fn a8_a_response_that_outgrows_its_class_makes_room_in_it() {
+        let [tenant] = callers(8 << 20);
+        let mut held = fill(&tenant, 200_000);
+        let mut waiting = pin!(take(&tenant, 200_000));
+        assert!(waiting.as_mut().now_or_never().is_none());
+
+        held[0].add_result(MIB).unwrap();
+        assert!(matches!(waiting.now_or_never(), Some(Ok(_))));
+        drop(held);
+        assert!(!tenant.shared.has_large_responses());
     }
 
     #[tokio::test]
@@ -443,12 +485,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn i14_random_responses_stay_within_the_budget_and_in_their_tenants_order() {
+    async fn i14_random_responses_stay_within_the_budget_and_in_their_accounts_order() {
         for seed in 0..20 {
             let mut random = Random::new(seed);
             let callers = callers::<5>([16 << 20, 256 << 20][seed as usize % 2]);
             let used = Cell::new(0);
-            let served = RefCell::new(BTreeMap::<(usize, u64), Instant>::new());
+            let served = RefCell::new(BTreeMap::<((usize, usize), u64), Instant>::new());
 
             let responses = (1..=300_u64).map(|number| {
                 let tenant = random.below(5) as usize;
@@ -462,7 +504,7 @@ mod tests {
                     let _share = share.unwrap();
                     used.set(used.get() + bytes);
                     assert!(used.get() <= 40 * MIB, "I14: seed {seed}");
-                    served.borrow_mut().insert((tenant, number), Instant::now());
+                    served.borrow_mut().insert(((tenant, size_class(bytes)), number), Instant::now());
                     sleep(stay).await;
                     used.set(used.get() - bytes);
                 }

@@ -12,7 +12,7 @@ use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 
 /// A revision is *huge* if its events exceed this size before all of them have arrived. Such a
-/// revision is sent while it is still being fetched.
+/// revision is sent while it is still being fetched, unless all of it fits into the budget.
 const HUGE_REVISION_BYTES: Cap<usize> = Cap::size(1 << 20, 1..=1_000);
 
 #[derive(Default)]
@@ -39,6 +39,10 @@ fn needed_bytes(parts: &[&[WatchEvent]], fetched: Revision) -> usize {
 impl Backlog {
     pub(super) fn is_empty(&self) -> bool {
         self.events.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        memory_bytes(&self.events)
     }
 
     /// Whether the events count against a memory limit.
@@ -76,12 +80,24 @@ impl Backlog {
         fits
     }
 
-    /// Appends the next `events` of a huge revision. They replace events that have been sent, and a
-    /// response that has begun can't start again, so this needs no permission.
-    pub(super) fn refill(&mut self, events: &[WatchEvent], limiter: &Arc<CallerLimiter>) {
+    /// Appends the next `events` of a huge revision, which bring the backlog to `bytes`. They
+    /// replace events that have been sent, or their memory is reserved already. A response that has
+    /// begun can't start again, so this needs no permission.
+    pub(super) fn refill(&mut self, events: &[WatchEvent], bytes: usize, limiter: &Arc<CallerLimiter>) {
         self.events.extend_from_slice(events);
-        let bytes = memory_bytes(&self.events) + RESPONSE_BYTES.get();
-        self.charge.get_or_insert_with(|| Charge::new(limiter)).force(bytes);
+        self.charge.get_or_insert_with(|| Charge::new(limiter)).force(bytes + RESPONSE_BYTES.get());
+    }
+
+    /// Reserves memory for `bytes` of a huge revision's events, if the budget has room for them.
+    pub(super) fn try_reserve(&mut self, bytes: usize) -> bool {
+        self.charge.as_mut().is_some_and(|charge| charge.try_read_ahead(bytes + RESPONSE_BYTES.get()))
+    }
+
+    /// Keeps only the memory for `bytes` of a huge revision's events.
+    pub(super) fn release_beyond(&mut self, bytes: usize) {
+        if let Some(charge) = &mut self.charge {
+            charge.shrink_to(bytes + RESPONSE_BYTES.get());
+        }
     }
 
     /// Removes the previous records from the events up to `revision`.

@@ -74,6 +74,11 @@ impl Charge {
         }
     }
 
+    /// Like `try_cover`, for events that could also be fetched later.
+    pub(super) fn try_read_ahead(&mut self, bytes: usize) -> bool {
+        self.share.try_read_ahead(bytes)
+    }
+
     /// Returns the memory beyond `bytes` to the response budget.
     pub(super) fn shrink_to(&mut self, bytes: usize) {
         self.share.rewind(bytes);

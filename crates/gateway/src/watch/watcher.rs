@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::backlog::Backlog;
-use super::response_queue::{Charge, Closed, ResponseSender};
-use super::responses::{Fragmenter, cut_responses, encoded_events};
+use super::response_queue::{Charge, Closed, FragmentSender, ResponseSender};
+use super::responses::{Fragmenter, cut_responses, encoded_events, memory_bytes};
 use crate::api::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use crate::context::CallContext;
 use crate::convert::{etcd_revision, parse_revision};
@@ -74,6 +74,11 @@ pub(super) fn cancel_reason(ctx: &CallContext, origin: &Origin, error: EtcdError
 
 pub(super) fn as_go_prints(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+}
+
+/// Whether the event has no previous record, although its key existed before.
+fn lacks_previous(event: &WatchEvent) -> bool {
+    event.before.is_none() && event.after.as_ref().is_none_or(|after| after.stamp.version > 1)
 }
 
 /// The state of one watch.
@@ -464,37 +469,40 @@ impl Watcher {
         self.sender.send(Ok(responses), charge).await
     }
 
-    /// Sends the revision after `fetched` in fragments, and fetches its events as the client reads
-    /// them. If a fetch fails, the watch is cancelled in place of the next fragment. etcd's clients
-    /// then discard the earlier fragments.
+    /// Sends the revision after `fetched` in fragments. Events that don't fit into the budget are
+    /// fetched as the client reads the earlier ones. If they are compacted by then, the watch is
+    /// cancelled in place of the next fragment. etcd's clients then discard the earlier fragments.
     async fn stream_revision(&mut self) -> Result<(), Closed> {
         let revision = self.fetched.next();
         let empty = WatchResponse { header: self.ctx.header(revision), ..self.empty_response() };
         let mut fragmenter = Fragmenter::new(&self.request, empty);
         let mut sender = self.sender.fragments();
         let _slow = SLOW_WATCHES.enter();
+        let mut batch_bytes = self.backlog.bytes();
+        let mut has_previous = false;
 
-        loop {
+        while self.fetched < revision {
+            match self.fetch_ahead(revision, batch_bytes).await {
+                Ok(last_bytes) => batch_bytes = last_bytes,
+                Err(error) => return self.cut_short(sender, error).await,
+            }
+
+            let mut unsent_bytes = self.backlog.bytes();
             for event in self.take_events(revision) {
+                // A compaction at this very revision keeps its events, but not their previous
+                // records. A client wouldn't expect that to affect only a part of a revision.
+                if has_previous && lacks_previous(&event) {
+                    return self.cut_short(sender, Failure::Compacted { oldest: revision }.into()).await;
+                }
+                has_previous |= self.request.prev_kv && event.before.is_some();
+
+                unsent_bytes -= memory_bytes(std::slice::from_ref(&event));
                 if let Some(fragment) = fragmenter.push(event, &self.request) {
                     self.ctx.limiter.take_turn(fragment.tail.len()).await;
                     sender.send(Ok(fragment)).await?;
+                    self.backlog.release_beyond(unsent_bytes + batch_bytes);
                 }
             }
-            if self.fetched >= revision {
-                break;
-            }
-
-            match self.changes.next_batch_or_progress().await {
-                Ok(changes) => self.backlog.refill(&changes.events, &self.ctx.limiter),
-                Err(error) => {
-                    let last = self.last_response(error).await;
-                    sender.send(last.map(|head| WithTail { head, tail: Bytes::new() })).await?;
-                    return Err(Closed);
-                }
-            }
-            self.fetched = self.changes.revision();
-            self.ctx.limiter.note_progress();
         }
 
         self.sent = revision;
@@ -502,6 +510,29 @@ impl Watcher {
         self.responses += 1;
         self.postpone_progress();
         sender.send(Ok(last)).await
+    }
+
+    /// Fills the backlog with the events of a huge `revision`, as far as the budget has room, so
+    /// that a compaction can't take them from a slow client. An empty backlog gets at least one
+    /// batch. `batch_bytes` is the size of the latest batch, and so is the result.
+    async fn fetch_ahead(&mut self, revision: Revision, mut batch_bytes: usize) -> Result<usize, CallError> {
+        let mut bytes = self.backlog.bytes();
+        while self.fetched < revision && (bytes == 0 || self.backlog.try_reserve(bytes + batch_bytes)) {
+            let changes = self.changes.next_batch_or_progress().await?;
+            batch_bytes = memory_bytes(&changes.events);
+            bytes += batch_bytes;
+            self.backlog.refill(&changes.events, bytes, &self.ctx.limiter);
+            self.fetched = self.changes.revision();
+            self.ctx.limiter.note_progress();
+        }
+        Ok(batch_bytes)
+    }
+
+    /// Ends the watch in the middle of a revision's fragments.
+    async fn cut_short(&self, mut sender: FragmentSender, error: CallError) -> Result<(), Closed> {
+        let last = self.last_response(error).await;
+        sender.send(last.map(|head| WithTail { head, tail: Bytes::new() })).await?;
+        Err(Closed)
     }
 
     fn take_events(&mut self, up_to: Revision) -> Vec<WatchEvent> {

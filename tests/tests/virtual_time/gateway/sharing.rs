@@ -254,6 +254,50 @@ fn i14_a_revision_larger_than_the_budget_is_fetched_while_its_fragments_are_read
     });
 }
 
+/// Deletes 14 MB under a watcher, and compacts `later` revisions after the delete once the first
+/// fragment has arrived. Returns the number of events that have arrived, and the last response.
+async fn compact_between_fragments(name: &str, memory_bytes: u64, later: usize) -> (usize, WatchResponse) {
+    let daemons = cluster(name, 64 << 20, 70).await;
+    let gateway = Gateway::launch(&daemons, &[], Some(memory_bytes)).await;
+    let client = daemons.client();
+    let mut stream = tenant(&gateway).await.call("/etcdserverpb.Watch/Watch", &[]).await;
+    watch(&mut stream, true).await;
+    let deleted = client.txn(Txn::new().then(Action::Delete(KeyRange::prefix("k")))).await.unwrap();
+    let mut revision = deleted.value.revision.unwrap();
+
+    let mut piece = next(&mut stream).await;
+    for _ in 0..later {
+        revision = client.put("other", "").await.unwrap().value;
+    }
+    client.compact(revision).await.unwrap();
+
+    let mut events = 0;
+    loop {
+        assert!(piece.events.iter().all(|event| event.prev_kv.is_some()), "an event has lost its prev_kv");
+        events += piece.events.len();
+        if !piece.fragment {
+            return (events, piece);
+        }
+        piece = next(&mut stream).await;
+    }
+}
+
+#[test]
+fn a_revision_that_fits_the_budget_outlasts_a_compaction() {
+    for_seeds(async || {
+        let (events, last) = compact_between_fragments("fetched-ahead", 1 << 30, 1).await;
+        assert!(events == 71 && !last.canceled, "the watch was cancelled after {events} events");
+    });
+}
+
+#[test]
+fn a_watch_is_cancelled_if_the_rest_of_a_revision_has_lost_its_previous_records() {
+    for_seeds(async || {
+        let (_, last) = compact_between_fragments("lost-previous", MEMORY_BYTES, 0).await;
+        assert!(last.canceled && last.compact_revision > 0);
+    });
+}
+
 #[test]
 fn a_stopping_gateway_finishes_the_list_that_it_has_begun() {
     const KEYS: usize = 30;
