@@ -20,6 +20,9 @@ use crate::storage::RecordRef;
 /// them, one pass over a run yields only about this many, which is enough for most replies.
 const PASS_CHANGES: Cap<usize> = Cap::size(12_000, 1..=30);
 
+/// This many changes are sampled to estimate whether a watch wants most of the history.
+const SAMPLED_CHANGES: u64 = 64;
+
 /// Receives each change with the time of its slot, in microseconds since 1970.
 type Visitor<'a> = dyn FnMut(u64, Change<'_>) -> ControlFlow<()> + 'a;
 
@@ -43,7 +46,10 @@ impl IndexReader<'_> {
         // While the disk can't take more runs, for example because it is full, missing parts of the
         // index can't be built. Fall back to a scan, which still makes progress.
         let is_backlogged = history.store.as_ref().is_some_and(|store| store.is_index_backlogged());
-        if self.is_recent(after.revision) || is_backlogged && !self.covers(after.revision) {
+        if self.is_recent(after.revision)
+            || is_backlogged && !self.covers(after.revision)
+            || self.is_dense(keys, after)
+        {
             return history.changes_of(&mut keys.clone(), after, max_bytes, &mut |time_us, change, _| {
                 visit(time_us, change)
             });
@@ -75,6 +81,28 @@ impl IndexReader<'_> {
             catch_up.read_unstored(visit)?;
         }
         Ok(catch_up.last)
+    }
+
+    /// Whether most of the next changes belong to `keys`. A scan is then cheaper than the index,
+    /// which would have to sort them by key and back again. That is the usual case for a watcher of
+    /// a busy prefix that has fallen behind.
+    fn is_dense(self, keys: &KeyRange, after: WatchCursor) -> bool {
+        // Only the index can skip the delivered part of a large revision quickly.
+        if after.more > 0 {
+            return false;
+        }
+        if let Some(run) = self.history.index.lock().run_at(SeekTarget::After(after.revision)) {
+            return run.is_within(keys);
+        }
+
+        let mut sampled = 0;
+        let mut wanted = 0;
+        let scanned = self.history.changes(after.revision, u64::MAX, &mut |_, change| {
+            sampled += 1;
+            wanted += u64::from(keys.contains(change.key));
+            if sampled < SAMPLED_CHANGES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        scanned.is_ok() && 2 * wanted > sampled
     }
 }
 

@@ -310,3 +310,18 @@ fn d14_the_search_for_a_single_key_pauses_and_continues() {
     let changed = (0..100).find_map(|_| history.index().undo_resumable(&mut request).unwrap()).unwrap();
     assert!(changed.records.contains_key(late.key), "D14: a change was skipped");
 }
+
+#[test]
+fn only_a_watch_of_few_keys_builds_the_missing_index() {
+    let runs_after_watching = |keys: KeyRange| {
+        // A copy has no index.
+        let history = Model::with_revisions(1_000).history.clone();
+        let start = synod_protocol::message::WatchCursor { revision: Revision::ZERO, more: 0 };
+        let visit = &mut |_, _: Change<'_>| std::ops::ControlFlow::Continue(());
+        history.index().changes_of(&keys, start, true, SLICE_BYTES, visit).unwrap();
+        history.index.lock().runs.len()
+    };
+
+    assert_eq!(runs_after_watching(KeyRange::range(key(1), key(KEYS))), 0);
+    assert!(runs_after_watching(KeyRange::range(key(1), key(3))) > 0);
+}
