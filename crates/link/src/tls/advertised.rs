@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use synod_protocol::Cluster;
 
-use super::fields::{Fields, Side};
+use super::external::usage_defect;
 use super::{ExternalCertificates, Source, certificates, has_name};
 
 /// The hosts that a running gateway advertises. They are checked until this value is dropped.
@@ -63,12 +63,6 @@ fn certificate_file(source: &Source) -> Option<PathBuf> {
         }
         None => Some(source.file.clone()),
     }
-}
-
-/// Explains why clients refuse the certificate in `file`, if it isn't meant for a server.
-pub(super) fn usage_defect(file: &Path) -> Option<String> {
-    let defect = Fields::of(&certificates(file).ok()?[0])?.missing_purpose(Side::Server)?;
-    Some(format!("the certificate {} {defect}", file.display()))
 }
 
 /// Explains why clients refuse the gateway certificate of `cluster`, if it isn't meant for a

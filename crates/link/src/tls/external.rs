@@ -66,6 +66,12 @@ pub struct ExternalCertificates {
     pub skips_callers_hosts: bool,
 }
 
+/// Explains why clients refuse the certificate in `file`, if it isn't meant for a server.
+pub(super) fn usage_defect(file: &Path) -> Option<String> {
+    let defect = Fields::of(&certificates(file).ok()?[0])?.missing_purpose(Side::Server)?;
+    Some(format!("the certificate {} {defect}", file.display()))
+}
+
 impl ExternalCertificates {
     /// The name of the file.
     pub const FILE: &str = "external.toml";
@@ -173,7 +179,7 @@ impl ExternalCertificates {
     /// Explains why clients refuse the gateway's certificate, if it isn't meant for a server.
     #[doc(hidden)]
     pub fn usage_defect(&self) -> Option<String> {
-        super::advertised::usage_defect(&self.identity[0])
+        usage_defect(&self.identity[0])
     }
 
     /// Explains why a peer with these settings would refuse the member at `address` that has them
