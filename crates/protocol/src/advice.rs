@@ -18,6 +18,9 @@ pub const LIKE_ETCD: &str = "like-etcd";
 /// long. Shorter waits are normal, because processes start, join and stop one after another.
 pub const ROUTINE_WAIT: Duration = Duration::from_secs(10);
 
+const FORM: &str =
+    "a new cluster must first be formed with `synod admin form`, unless its servers form it automatically";
+
 /// The text of [`Remedy::NewDisk`] for separate daemons. It must be a constant, because the public
 /// API exports it as `NEW_DISK_ADVICE`.
 pub(crate) const NEW_DISK: &str = "keep its data directory as it is; once `synod status` says that a quorum of acceptors is up without it, start \
@@ -117,11 +120,10 @@ impl Remedy<'_> {
 
         match (self, deployment) {
             (Remedy::Form, LikeEtcd) => "a new cluster forms once all its members answer".into(),
-            (Remedy::Form, _) => {
-                "a new cluster must first be formed with `synod admin form`, unless its servers form it \
-                 automatically"
-                    .into()
-            }
+            (Remedy::Form, _) => format!(
+                "{FORM}. If this cluster has run before, don't form it again: check that each process uses \
+                 its old --data-dir"
+            ),
             (Remedy::FinishFormation, LikeEtcd) => {
                 "check the log of the member that runs this acceptor".into()
             }
@@ -150,9 +152,8 @@ impl Remedy<'_> {
                 "its member will form or join a cluster, or log why it can't".into()
             }
             (Remedy::OpenDisk(id), _) => format!(
-                "{}. If the cluster is already formed, {}. To add a new acceptor, use `synod admin change \
+                "{FORM}. If the cluster is already formed, {}. To add a new acceptor, use `synod admin change \
                  --add`",
-                Remedy::Form.worded(deployment),
                 Remedy::FindOrReplaceDisk(id).worded(deployment)
             ),
             (Remedy::FindOrReplaceDisk(id), _) => format!(

@@ -94,9 +94,10 @@ fn no_cluster(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
 
     let AcceptorTolerance { count, open, unformed, quorum, .. } = table.acceptors;
     (open == 0 && unformed > 0 && !quorum).then(|| {
-        let founder = Deployment::of(&facts.cluster.name).founder();
+        let deployment = Deployment::of(&facts.cluster.name);
         ProblemKind::NotFormed
-            .at(Impact::Outage, format!("{unformed} of {count} acceptors wait for {founder}"))
+            .at(Impact::Outage, format!("{unformed} of {count} acceptors wait for {}", deployment.founder()))
+            .fixed_by(Remedy::Form.worded(deployment))
     })
 }
 
