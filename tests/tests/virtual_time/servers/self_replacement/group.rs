@@ -247,7 +247,8 @@ pub(super) fn files(directory: PathBuf, part: &str) -> Vec<PathBuf> {
 pub(super) fn corrupt(directory: PathBuf, part: &str) {
     for path in files(directory, part) {
         let mut bytes = fs::read(&path).unwrap();
-        bytes[20] ^= 1;
+        // A flipped bit would be repaired by a second corruption of the same file.
+        bytes[20] = bytes[20].wrapping_add(1);
         fs::write(path, bytes).unwrap();
     }
 }
