@@ -139,6 +139,15 @@ impl<'a> Topology<'a> {
         acceptors(alive).filter(votes).count() >= self.cluster.quorums.phase2()
     }
 
+    /// Whether `proposer` could be elected, but only a full disk would keep its values from being
+    /// chosen.
+    fn needs_full_acceptor(&self, proposer: NodeId, alive: &Nodes) -> bool {
+        let linked = acceptors(alive).filter(|it| self.is_linked(proposer, *it)).count();
+        self.reaches_quorum(proposer, alive)
+            && linked >= self.cluster.quorums.phase2()
+            && !self.can_choose(proposer, alive)
+    }
+
     /// Whether a quorum of reliable acceptors would be left without the members that are `lost`.
     pub(super) fn keeps_quorum(&self, lost: &Nodes) -> bool {
         let Abilities { reliable, full, max_lost_acceptors, .. } = &self.members;
@@ -169,6 +178,12 @@ impl<'a> Topology<'a> {
             learners(alive)
                 .any(|it| (it == learner || self.is_linked(learner, it)) && self.reaches_quorum(it, alive))
         };
+        // A leader that needs a full acceptor for its quorum doesn't hand over, and any proposer
+        // may win the election.
+        if proposers(alive).any(|it| self.needs_full_acceptor(it, alive)) {
+            return false;
+        }
+
         let mut leaders =
             proposers(alive).filter(|it| self.reaches_quorum(*it, alive) && self.can_choose(*it, alive));
         leaders

@@ -78,6 +78,24 @@ fn broken_links_fail_the_check_only_if_they_make_a_member_indispensable() {
 }
 
 #[test]
+fn the_leader_may_not_fail_if_its_successor_might_need_a_full_acceptor() {
+    use crate::status::topology::{Abilities, Nodes, Topology};
+
+    let mut facts = servers(3);
+    facts.reports.get_mut(&nodes("p2")[0]).unwrap().symptoms.push(Symptom::Unreachable(nodes("a1")[0]));
+    let all = Nodes::from_iter(facts.reports.keys().copied());
+    let survives = |full: &str, lost: &str| {
+        let full = Nodes::from_iter(nodes(full));
+        let members =
+            Abilities { working: all.clone(), reliable: all.clone(), full, max_lost_acceptors: None };
+        Topology::new(&facts.cluster, members, &facts.reports).survives(&Nodes::from_iter(nodes(lost)))
+    };
+
+    assert!(!survives("a2", "p1"));
+    assert!(survives("a2", "p2") && survives("a1", "p1"));
+}
+
+#[test]
 fn stale_files_lower_the_tolerance_and_fail_no_check() {
     let found = assess("p1 p2 p3", |report| report.files.as_mut().unwrap().unlisted = nodes("a2 a3"));
     assert_eq!((defects(&found), found.problems[0].kind), (vec![], ProblemKind::StaleFile));
