@@ -11,7 +11,9 @@ pub(super) fn verdict(assessment: &Assessment) -> String {
             ProblemKind::Mismatch | ProblemKind::NoAnswer => {
                 format!("the cluster's state is unknown: {outage}")
             }
-            ProblemKind::NotFormed => "the cluster serves no clients until it is formed".into(),
+            ProblemKind::NotFormed => {
+                "the cluster isn't formed; if it has run before, check each process's --data-dir".into()
+            }
             ProblemKind::Loading => "the cluster serves no clients until its restore is complete".into(),
             _ => format!("the cluster has an outage: {} fail", assessment.failing()),
         };
