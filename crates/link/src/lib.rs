@@ -83,4 +83,4 @@ pub use tls::{
 };
 pub use traffic::{received_bytes, sent_bytes};
 #[doc(hidden)]
-pub use trial::{FailedTrial, HttpProbe, RESTART_TEST, probe_http, try_handshake};
+pub use trial::{FailedTrial, HttpProbe, RESTART_TEST, is_hung, probe_http, try_handshake};

@@ -115,6 +115,22 @@ pub enum HttpProbe {
     Answered,
 }
 
+/// Whether the kernel accepts a connection at `address`, but no process reacts when it ends. Nothing
+/// is sent, so the process logs no warning, whichever protocol it expects.
+pub async fn is_hung(address: &str) -> bool {
+    let Ok(Ok(socket)) = tokio::time::timeout(CONNECT_TIMEOUT, Socket::connect(address)).await else {
+        return false;
+    };
+
+    let (incoming, outgoing) = stream::plain(socket);
+    let mut stream = tokio::io::join(incoming, outgoing);
+    let close = async {
+        stream.shutdown().await?;
+        stream.read(&mut [0]).await
+    };
+    tokio::time::timeout(REPLY_TIMEOUT, close).await.is_err()
+}
+
 /// Requests `path` from the process at `address`.
 pub async fn probe_http(address: &str, path: &str) -> HttpProbe {
     let Ok(Ok(socket)) = tokio::time::timeout(CONNECT_TIMEOUT, Socket::connect(address)).await else {

@@ -7,7 +7,7 @@
 //! known gateway hangs, or answers without being connected to the cluster.
 
 use futures::future::join_all;
-use synod_link::{HttpProbe, probe_http};
+use synod_link::{HttpProbe, is_hung, probe_http};
 use synod_protocol::{Cluster, NodeId};
 
 use super::hosts::server_of;
@@ -56,12 +56,11 @@ pub(super) async fn problems(file: &Cluster, current: &Cluster, known: &Gateways
 }
 
 async fn probe(address: &str, known: &Gateways) -> Option<Fault> {
-    let outcome = probe_http(address, "/version").await;
     if addresses(&known.running).any(|running| running == address) {
         // A gateway that has registered is running, even if this machine can't reach it.
-        return (outcome == HttpProbe::Hung).then_some(Fault::Hung);
+        return is_hung(address).await.then_some(Fault::Hung);
     }
-    if matches!(outcome, HttpProbe::Unreachable | HttpProbe::Hung) {
+    if matches!(probe_http(address, "/version").await, HttpProbe::Unreachable | HttpProbe::Hung) {
         return Some(Fault::Silent);
     }
 
@@ -103,13 +102,7 @@ fn problem(address: &str, fault: Fault, is_listed: bool, current: &Cluster, know
     let shown = address.escape_debug();
     let problem = if matches!(fault, Fault::Hung) {
         let text = format!("the gateway at {shown} accepts connections, but doesn't answer");
-        // A proxy that routes by the TLS server name may ignore the probe, which is plain text.
-        let urls = known.running.iter().flat_map(|card| &card.client_urls);
-        let has_tls =
-            urls.filter_map(|url| url.strip_prefix("https://")).any(|it| it.trim_end_matches('/') == address);
-        let may_be_proxy = has_tls && current.nodes().all(|(_, at)| split(at).0 != split(address).0);
-        let impact = if may_be_proxy { Impact::Warning } else { Impact::Unhealthy };
-        ProblemKind::Gateway.at(impact, text).fixed_by("restart it if it hangs; see its log")
+        ProblemKind::Gateway.at(Impact::Unhealthy, text).fixed_by("restart it if it hangs; see its log")
     } else if matches!(fault, Fault::Disconnected) {
         let text = format!("the gateway at {shown} has left the cluster, although that address answers");
         let remedy = "check that it runs, and check its log, its cluster file and its network";
@@ -171,6 +164,13 @@ mod tests {
 
         drop(frozen);
         assert!(probe(&address, &known).await.is_none());
+
+        let running = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = running.local_addr().unwrap().to_string();
+        let reader = std::thread::spawn(move || std::io::read_to_string(running.accept().unwrap().0));
+        let known = Gateways { running: vec![card(&address)], departed: Vec::new() };
+        assert!(probe(&address, &known).await.is_none());
+        assert_eq!(reader.join().unwrap().unwrap(), "", "a TLS port would log a warning");
     }
 
     #[tokio::test]
