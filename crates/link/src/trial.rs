@@ -115,8 +115,8 @@ pub enum HttpProbe {
     Answered,
 }
 
-/// Whether the kernel accepts a connection at `address`, but no process reacts when it ends. Nothing
-/// is sent, so the process logs no warning, whichever protocol it expects.
+/// Whether the kernel accepts a connection at `address`, but no process reacts when it ends.
+/// Nothing is sent, so the process logs no warning, whichever protocol it expects.
 pub async fn is_hung(address: &str) -> bool {
     let Ok(Ok(socket)) = tokio::time::timeout(CONNECT_TIMEOUT, Socket::connect(address)).await else {
         return false;
