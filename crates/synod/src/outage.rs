@@ -157,42 +157,46 @@ mod tests {
         assert!(cause("db.test", "l1", false).unwrap().starts_with("no proposer"));
     }
 
-    #[test]
-    fn learners_that_all_lack_discarded_slots_are_an_outage() {
-        let acceptor = Status::Acceptor(AcceptorStatus {
+    /// An acceptor that has discarded the slots below `floor`.
+    fn acceptor(floor: u64) -> Status {
+        Status::Acceptor(AcceptorStatus {
             formation: Formation::Empty,
             promised: Ballot::NONE,
             silent: false,
-            floor: Slot(10),
-            held: Slot(12),
-            highest: Slot(12),
+            floor: Slot(floor),
+            held: Slot(floor),
+            highest: Slot(floor),
             full: false,
-        });
-        let learner = |applied| {
-            Status::Learner(LearnerStatus {
-                applied: Slot(applied),
-                known: Slot(applied),
-                chain: 255,
-                keys: 4,
-                bytes: 400,
-                sessions: 1,
-                waiting_reads: 0,
-                leader: Ballot::NONE,
-                synced: Slot(applied),
-                engine: "memory".into(),
-                full: false,
-                in_doubt: false,
-                transfer: None,
-                serving: None,
-                total: None,
-            })
-        };
-        let cause = |applied: [u64; 2]| {
-            let [first, second] = applied.map(learner);
+        })
+    }
+
+    fn learner(applied: u64) -> Status {
+        Status::Learner(LearnerStatus {
+            applied: Slot(applied),
+            known: Slot(applied),
+            chain: 0,
+            keys: 0,
+            bytes: 0,
+            sessions: 0,
+            waiting_reads: 0,
+            leader: Ballot::NONE,
+            synced: Slot(applied),
+            engine: "memory".into(),
+            full: false,
+            in_doubt: false,
+            transfer: None,
+            serving: None,
+            total: None,
+        })
+    }
+
+    #[test]
+    fn learners_that_all_lack_discarded_slots_are_an_outage() {
+        let cause = |[first, second]: [u64; 2]| {
             let statuses = [
-                (AcceptorId(1).into(), &acceptor),
-                (LearnerId(1).into(), &first),
-                (LearnerId(2).into(), &second),
+                (AcceptorId(1).into(), &acceptor(10)),
+                (LearnerId(1).into(), &learner(first)),
+                (LearnerId(2).into(), &learner(second)),
             ];
             Outage::of_learner_data(&statuses).map(|outage| outage.cause)
         };
