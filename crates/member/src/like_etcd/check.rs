@@ -142,7 +142,8 @@ fn has_port_of(advertised: &str, addresses: &[String]) -> bool {
 
 /// Whether a member that listens at the `new` addresses instead of the `old` ones gives up the port
 /// or the IP address that it advertises. If the old ones already differ from it, then a proxy or
-/// NAT forwards the connections, and their destination is unknown.
+/// NAT forwards the connections, and their destination is unknown. The same holds for a wildcard,
+/// even if this host has the advertised address, because a sidecar proxy may intercept it.
 fn abandons(advertised: &str, old: &[String], new: &[String]) -> bool {
     let socket = |address: &str| address.parse::<SocketAddr>().ok();
     let leaves_address = socket(advertised).is_some_and(|own| {
