@@ -141,7 +141,7 @@ impl<'a> Topology<'a> {
 
     /// Whether `proposer` could be elected, but only a full disk would keep its values from being
     /// chosen.
-    fn needs_full_acceptor(&self, proposer: NodeId, alive: &Nodes) -> bool {
+    pub(super) fn needs_full_acceptor(&self, proposer: NodeId, alive: &Nodes) -> bool {
         let linked = acceptors(alive).filter(|it| self.is_linked(proposer, *it)).count();
         self.reaches_quorum(proposer, alive)
             && linked >= self.cluster.quorums.phase2()

@@ -7,7 +7,7 @@ use synod_protocol::{NodeId, TroubleKind};
 
 use crate::status::facts::Facts;
 use crate::status::hosts::down_names;
-use crate::status::problem::{Impact, Problem, ProblemKind, join_names};
+use crate::status::problem::{Impact, Problem, ProblemKind, join_names, names};
 use crate::status::topology::{Topology, acceptors, learners, proposers};
 use crate::status::{AcceptorTolerance, ClusterStatus};
 
@@ -194,12 +194,26 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
         ));
     }
 
+    if candidates.into_iter().any(leads) {
+        return None;
+    }
+
+    // Such a leader doesn't hand over, so no election will end the outage.
+    if let Some(leader) =
+        proposers(working).find(|it| leads(*it) && topology.needs_full_acceptor(*it, working))
+    {
+        let full = names(topology.members.full.iter().filter(|it| topology.is_linked(leader, **it)));
+        let text = format!("the leader {leader} reaches too few acceptors with free disk space");
+        let remedy = format!("free disk space on {}", join_names(&full, "and"));
+        return Some(ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(remedy));
+    }
+
     let text = if table.leader.is_some() {
         "the leader is cut off, and no new leader has been elected yet"
     } else {
         "no leader answers"
     };
-    (!candidates.into_iter().any(leads)).then(|| ProblemKind::NoLeader.at(Impact::Outage, text))
+    Some(ProblemKind::NoLeader.at(Impact::Outage, text))
 }
 
 /// An outage whose remedy is to start one of the members that are `down`.
