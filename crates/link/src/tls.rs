@@ -113,10 +113,11 @@ pub struct CredentialsError {
 
 impl fmt::Display for CredentialsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(path) = &self.path else { return f.write_str(&self.why) };
-        let advice =
-            if self.is_external { "" } else { "; create new certificates with `synod admin certificates`" };
-        write!(f, "{}: {}{advice}", path.display(), self.why)
+        f.write_str(&self.without_advice())?;
+        if self.path.is_some() && !self.is_external {
+            f.write_str("; create new certificates with `synod admin certificates`")?;
+        }
+        Ok(())
     }
 }
 
@@ -127,6 +128,14 @@ fn check_provider() -> Result<(), CredentialsError> {
 }
 
 impl CredentialsError {
+    /// The file and its defect, for a report that has its own remedy.
+    fn without_advice(&self) -> String {
+        match &self.path {
+            Some(path) => format!("{}: {}", path.display(), self.why),
+            None => self.why.clone(),
+        }
+    }
+
     fn new(path: &Path, why: String) -> CredentialsError {
         CredentialsError { path: Some(path.into()), why, is_external: false, source: None }
     }

@@ -68,7 +68,7 @@ impl Source {
         }
 
         if let Err(error) = self.reload(&LOADED.lock().unwrap_or_else(PoisonError::into_inner)) {
-            return Some(CertificateFault::Unloadable(error.to_string()));
+            return Some(CertificateFault::Unloadable(error.without_advice()));
         }
 
         // An external certificate loads even if it isn't valid yet, so check its dates separately.

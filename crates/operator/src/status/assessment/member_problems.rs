@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use synod_protocol::{NodeId, RoleProblem, TroubleKind};
+use synod_protocol::{NodeId, RoleProblem, Trouble, TroubleKind};
 
 use crate::status::facts::Facts;
 use crate::status::hosts::down_names;
@@ -24,7 +24,7 @@ pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
 
     problems
         .extend(table.acceptors.waiting.iter().map(|text| ProblemKind::Member.at(Impact::Unhealthy, text)));
-    problems.extend(grouped(facts, ProblemKind::Member, Impact::Unhealthy, |node| trouble(facts, node)));
+    problems.extend(troubles(facts));
     problems.extend(grouped(facts, ProblemKind::Member, Impact::Warning, |node| {
         let is_learner = matches!(node, NodeId::Learner(_)) && facts.status(node).is_some();
         let lacks_slots = is_learner
@@ -124,12 +124,38 @@ fn foreign_callers(facts: &Facts) -> Vec<Problem> {
     callers.into_iter().map(|problem| problem.fixed_by(remedy)).collect()
 }
 
+/// Reports the members that answer, but aren't healthy.
+fn troubles(facts: &Facts) -> Vec<Problem> {
+    // A note replaces the member's own reason, and has its own advice.
+    let lacks_space = |node: &NodeId| {
+        let has_no_checkpoints =
+            facts.status(*node).and_then(RoleProblem::of) == Some(RoleProblem::NoCheckpoints);
+        (facts.is_full(*node) || has_no_checkpoints) && !facts.notes.contains_key(node)
+    };
+    let full = names(facts.members().into_iter().filter(lacks_space));
+
+    let mut problems = grouped(facts, ProblemKind::Member, Impact::Unhealthy, |node| trouble(facts, node));
+    for problem in problems.iter_mut().filter(|it| it.nodes.iter().all(|node| full.contains(node))) {
+        problem.remedy = Some("enlarge the disk, or delete files outside the data directory".into());
+    }
+    problems
+}
+
 /// Why a member that answers isn't healthy. An exhausted storage quota is ignored here, because it
-/// is a problem of the whole cluster.
+/// is a problem of the whole cluster. So is a lockout, which is reported with its remedy as a
+/// problem of the certificate.
 fn trouble(facts: &Facts, node: NodeId) -> Option<String> {
     let status = facts.status(node)?;
-    let mut reported = facts.reports.get(&node).into_iter().flat_map(|report| &report.troubles);
-    let reported = reported.find(|it| it.kind != TroubleKind::NoSpace).map(|it| &it.reason);
+    let report = facts.reports.get(&node);
+
+    let has_bad_certificate =
+        report.and_then(|it| it.files.as_ref()).is_some_and(|it| it.peer_certificate.is_some());
+    let lockouts = [RoleProblem::ExpiredCertificate, RoleProblem::RefusedCertificate].map(Trouble::from);
+    let is_lockout = |trouble: &Trouble| has_bad_certificate && lockouts.contains(trouble);
+
+    let mut reported = report.into_iter().flat_map(|report| &report.troubles);
+    let reported =
+        reported.find(|it| it.kind != TroubleKind::NoSpace && !is_lockout(it)).map(|it| &it.reason);
     let evident = RoleProblem::of(status).or(facts.is_full(node).then_some(RoleProblem::FullDisk));
     facts.notes.get(&node).or(reported).cloned().or_else(|| Some(evident?.to_string()))
 }

@@ -1,7 +1,7 @@
 //! Assessments of reports that are written by hand.
 
 use synod_protocol::message::{PhaseName, Status};
-use synod_protocol::{Cluster, ClusterId, FileReport, HealthReport, Symptom};
+use synod_protocol::{Cluster, ClusterId, FileReport, HealthReport, RoleProblem, Symptom};
 
 use super::*;
 use crate::membership::parse_node;
@@ -96,6 +96,22 @@ fn the_leader_may_not_fail_if_its_successor_might_need_a_full_acceptor() {
 }
 
 #[test]
+fn writes_fail_while_the_leader_needs_a_full_acceptor() {
+    let cut_from_a1 = |proposer| {
+        let mut facts = servers(3);
+        facts.reports.get_mut(&nodes("a2")[0]).unwrap().disk.get_or_insert_default().is_exhausted = true;
+        let report = facts.reports.get_mut(&nodes(proposer)[0]).unwrap();
+        report.symptoms.push(Symptom::Unreachable(nodes("a1")[0]));
+        Assessment::of(&facts)
+    };
+
+    let found = cut_from_a1("p1");
+    assert!(!found.writes);
+    assert_eq!(found.outage().unwrap().remedy.as_deref(), Some("free disk space on a2"));
+    assert!(cut_from_a1("p2").writes);
+}
+
+#[test]
 fn stale_files_lower_the_tolerance_and_fail_no_check() {
     let found = assess("p1 p2 p3", |report| report.files.as_mut().unwrap().unlisted = nodes("a2 a3"));
     assert_eq!((defects(&found), found.problems[0].kind), (vec![], ProblemKind::StaleFile));
@@ -115,6 +131,23 @@ fn a_bad_certificate_fails_the_check_and_an_older_release_does_not() {
 }
 
 #[test]
+fn a_refused_certificate_is_one_problem_with_a_remedy() {
+    let with_trouble = |problem: RoleProblem| {
+        assess("l2", |report| {
+            report.files.as_mut().unwrap().peer_certificate = Some("unknown CA".into());
+            report.troubles.push(problem.into());
+        })
+    };
+
+    let found = with_trouble(RoleProblem::RefusedCertificate);
+    assert_eq!(defects(&found), [ProblemKind::Certificate]);
+    assert!(found.problems[0].remedy.is_some());
+
+    let found = with_trouble(RoleProblem::ReadOnlyDisk);
+    assert_eq!(defects(&found), [ProblemKind::Certificate, ProblemKind::Member]);
+}
+
+#[test]
 fn a_dashboard_counts_no_process_that_a_full_poll_found_in_another_cluster() {
     let mut full = servers(3);
     full.foreign.extend(nodes("a3"));
@@ -131,6 +164,7 @@ fn an_exhausted_disk_casts_no_vote_even_before_it_has_refused_one() {
     let exhaust = |it: &mut HealthReport| it.disk.get_or_insert_default().is_exhausted = true;
     let one = assess("a1", exhaust);
     assert_eq!((one.writes, one.spare.acceptors), (true, 0));
+    assert!(one.problems[0].remedy.is_some());
     let two = assess("a1 a2", exhaust);
     assert_eq!((two.writes, two.reads), (false, true));
 }
