@@ -329,3 +329,47 @@ tests:
         eval_time: 9m
         exp_samples:
           - { labels: '{job="synod", alertname="SynodUnavailable"}', value: 1 }
+
+  - name: a learner's trial handshakes time out while it is slow, then while its peer is slow, and then for no reason
+    interval: 1m
+    input_series:
+      - { series: 'synod_info{job="synod", instance="a1", node="a1"}', values: "1x24" }
+      - { series: 'synod_info{job="synod", instance="p1", node="p1"}', values: "1x24" }
+      - { series: 'synod_info{job="synod", instance="l1", node="l1"}', values: "1x24" }
+      - { series: 'synod_info{job="synod", instance="l2", node="l2"}', values: "1x24" }
+      - { series: 'synod_peer_up{job="synod", instance="p1", peer="a1"}', values: "1x24" }
+      - { series: 'synod_peer_up{job="synod", instance="a1", peer="p1"}', values: "1x24" }
+      - { series: 'synod_peer_up{job="synod", instance="l1", peer="a1"}', values: "1x24" }
+      - { series: 'synod_peer_up{job="synod", instance="a1", peer="l1"}', values: "1x24" }
+      - { series: 'synod_peer_up{job="synod", instance="l2", peer="a1"}', values: "1x24" }
+      - { series: 'synod_peer_up{job="synod", instance="a1", peer="l2"}', values: "1x24" }
+      - { series: 'synod_peer_up{job="synod", instance="l1", peer="p1"}', values: "1x24" }
+      - { series: 'synod_peer_up{job="synod", instance="p1", peer="l1"}', values: "1x24" }
+      - { series: 'synod_peer_up{job="synod", instance="l2", peer="p1"}', values: "1x24" }
+      - { series: 'synod_peer_up{job="synod", instance="p1", peer="l2"}', values: "1x24" }
+      - { series: 'synod_quorum{job="synod", instance="a1"}', values: "1x24" }
+      - { series: 'synod_acceptor_open{job="synod", instance="a1"}', values: "1x24" }
+      - { series: 'synod_proposer_leading{job="synod", instance="p1"}', values: "1x24" }
+      - { series: 'synod_slow{job="synod", instance="l2", part="process"}', values: "1x4 0x14 1x4" }
+      - { series: 'synod_slow{job="synod", instance="p1", part="process"}', values: "0x4 1x4 0x14" }
+      - { series: 'synod_peer_trial_failed{job="synod", instance="l2", node="l2", peer="p1", cause="timeout"}', values: "1x14 0x9" }
+      - { series: 'synod_peer_trial_failed{job="synod", instance="l2", node="l2", peer="p1", cause="error"}', values: "0x19 1x4" }
+    promql_expr_test:
+      - expr: group by (job, alertname) (ALERTS{severity="page", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: group by (job, alertname) (ALERTS{severity="page", alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: group by (job, alertname) (ALERTS{severity="page", alertstate="firing"})
+        eval_time: 14m
+        exp_samples:
+          - { labels: '{job="synod", alertname="SynodNoSpareLearner"}', value: 1 }
+      - expr: group by (job, alertname) (ALERTS{severity="page", alertstate="firing"})
+        eval_time: 19m
+        exp_samples: []
+      # Slowness explains no error.
+      - expr: group by (job, alertname) (ALERTS{severity="page", alertstate="firing"})
+        eval_time: 24m
+        exp_samples:
+          - { labels: '{job="synod", alertname="SynodNoSpareLearner"}', value: 1 }

@@ -17,12 +17,12 @@ use synod_protocol::transport::handshake::HandshakeRefusal;
 use synod_protocol::transport::keepalive::STEADY_PING_INTERVAL;
 use synod_protocol::transport::timeouts::HEALTH_GRACE;
 use synod_protocol::{
-    ClusterId, FileReport, HaltCause, HealthReport, Introduction, NodeId, RoleProblem, Rosters, Symptom,
-    Trouble, TroubleKind,
+    ClusterId, FileReport, HaltCause, HealthReport, Introduction, NodeId, RoleProblem, Rosters, Trouble,
+    TroubleKind,
 };
 
 use crate::certificate_check::CertificateCheck;
-use crate::restart_check::Findings;
+use crate::restart_check::{Findings, is_explained};
 
 const NO_LEADER: &str = "it has no contact with a leader";
 const OVERDUE: &str = "its startup checks didn't finish in time, so a recent change to its files may prevent a \
@@ -108,14 +108,8 @@ impl Examiner {
             report.warnings.push(OVERDUE.into());
         }
 
-        // A trial also fails because of a bad certificate, or if the peer is down or cut off. The
-        // report already shows those causes. A slow link explains only a timeout.
         for trial in findings.failed_trials {
-            let is_explained = report.symptoms.iter().any(|symptom| {
-                symptom.peer() == Some(trial.peer)
-                    && (trial.error.is_none() || matches!(symptom, Symptom::Unreachable(_)))
-            });
-            if !is_explained && files.peer_certificate.is_none() {
+            if !is_explained(&trial, &report.symptoms, &files) {
                 report.warnings.push(trial.to_string());
             }
         }

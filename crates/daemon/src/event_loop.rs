@@ -731,6 +731,7 @@ where
     fn metrics_snapshot(&mut self, now: Duration) -> Result<MetricsSnapshot, Halt> {
         let report = self.examine(now)?;
         let (network, cluster) = (&self.process.network, self.process.network.cluster());
+        let findings = self.restart_check.on_scrape(now, self.transport.cluster(), network);
 
         let site_losses = self.process.role.usable_members().map(|usable| {
             let (file, edits) = network.placement();
@@ -745,7 +746,8 @@ where
             cluster: cluster.clone(),
             troubles: report.troubles(),
             status: report.status,
-            files: self.examiner.file_report(&self.restart_check.findings(), network),
+            files: self.examiner.file_report(&findings, network),
+            failed_trials: findings.failed_trials,
             is_disk_exhausted: self.disk.is_exhausted(),
             is_stalled: self.process.role.stall_report().is_some(),
             is_loading: self.process.role.is_loading(),

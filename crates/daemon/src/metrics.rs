@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use synod_console::MetricsPage;
+use synod_link::FailedTrial;
 use synod_process::{ErrorCounters, Network};
 use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::message::{Formation, PhaseName, Status};
@@ -19,6 +20,7 @@ use synod_protocol::{
 };
 
 use crate::data_dir::used_bytes;
+use crate::restart_check::is_explained;
 
 /// The event loop's state at one moment, as plain data for a scrape.
 #[derive(Clone, Debug)]
@@ -37,6 +39,8 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) troubles: Vec<Trouble>,
     /// The problems that a restart would find in the cluster file and the certificates.
     pub(crate) files: FileReport,
+    /// The latest trial handshakes that have failed.
+    pub(crate) failed_trials: Vec<FailedTrial>,
     /// Whether an acceptor may have no space for its next vote.
     pub(crate) is_disk_exhausted: bool,
     /// Whether a learner has stopped applying slots.
@@ -402,6 +406,27 @@ impl Page {
         self.0.gauge("synod_peer_listed", "Whether the cluster file has this peer's current address");
         for PeerStatus { node, .. } in &snapshot.peers {
             self.0.labelled(ends(*node), f64::from(!snapshot.files.unlisted.contains(node)));
+        }
+        self.trials(snapshot);
+    }
+
+    fn trials(&mut self, snapshot: &MetricsSnapshot) {
+        let MetricsSnapshot { node, cluster, peers, failed_trials, symptoms, files, .. } = snapshot;
+        self.0.gauge(
+            "synod_peer_trial_failed",
+            "Whether the latest trial handshake with this connected peer has failed",
+        );
+
+        for peer in peers.iter().map(|peer| peer.node).filter(|peer| cluster.dials(*node, *peer)) {
+            let failed =
+                failed_trials.iter().find(|it| it.peer == peer && !is_explained(it, symptoms, files));
+
+            // Timeouts have their own series, because the rules excuse them if either end is slow.
+            for (cause, is_timeout) in [("error", false), ("timeout", true)] {
+                let labels =
+                    [("node", node.to_string()), ("peer", peer.to_string()), ("cause", cause.into())];
+                self.0.labelled(labels, f64::from(failed.is_some_and(|it| it.error.is_none() == is_timeout)));
+            }
         }
     }
 

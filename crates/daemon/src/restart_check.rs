@@ -5,16 +5,17 @@
 //! connections. Without this test, a problem could go unnoticed until a restart fails.
 //!
 //! Everything runs outside the event loop. The startup checks are repeated every few seconds,
-//! because the metrics depend on them. The whole test runs only for `synod status`, which sends
+//! because the metrics depend on them. The whole test runs for `synod status`, which sends
 //! [`synod_link::RESTART_TEST`] and waits. Health reports and scrapes get the latest result at
-//! once.
+//! once. A scrape also starts the trials for a later scrape, so a cluster that nobody monitors
+//! makes none.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::join_all;
 use synod_link::{FailedTrial, host, try_handshake};
 use synod_process::Network;
-use synod_protocol::{Cluster, NodeId};
+use synod_protocol::{Cluster, FileReport, NodeId, Symptom};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Duration, Instant, timeout};
 
@@ -29,7 +30,9 @@ const FILES_TIMEOUT: Duration = Duration::from_millis(700);
 const TRIAL_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The time between two runs of the startup checks, if nobody requests a test.
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a failed trial is reported, if no later test replaces it.
+/// The shortest time between two rounds of trials that scrapes start.
+const TRIALS_INTERVAL: Duration = Duration::from_secs(20);
+/// How long health reports show a failed trial, if no later trial replaces it.
 const TRIAL_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The result of the latest test.
@@ -43,15 +46,25 @@ pub(crate) struct Findings {
     /// out of date.
     pub(crate) is_overdue: bool,
     pub(crate) failed_trials: Vec<FailedTrial>,
-    /// When the latest test ended.
-    tested_at: Option<Instant>,
+    /// When the trials in `failed_trials` began.
+    tried_at: Option<Instant>,
+}
+
+/// Whether the role's `symptoms` or `files` already show why `trial` has failed: a bad certificate,
+/// or a peer that is down or cut off. A slow link explains only a timeout.
+pub(crate) fn is_explained(trial: &FailedTrial, symptoms: &[Symptom], files: &FileReport) -> bool {
+    let explains = |symptom: &Symptom| {
+        symptom.peer() == Some(trial.peer)
+            && (trial.error.is_none() || matches!(symptom, Symptom::Unreachable(_)))
+    };
+    files.peer_certificate.is_some() || symptoms.iter().any(explains)
 }
 
 #[derive(Debug, Default)]
 struct Shared {
     findings: Mutex<Findings>,
-    /// Locked during a test, so that requests share one.
-    testing: tokio::sync::Mutex<()>,
+    /// When the latest test ended. It is locked during a test, so that requests share one.
+    tested_at: tokio::sync::Mutex<Option<Instant>>,
     /// Locked while the startup checks run, so that checks that hang don't pile up.
     checking: Arc<tokio::sync::Mutex<()>>,
 }
@@ -62,20 +75,37 @@ pub(crate) struct RestartCheck {
     shared: Arc<Shared>,
     /// When the startup checks were last due, as a duration since the role started.
     checked_at: Duration,
+    /// When a scrape last started the trials, as a duration since the role started.
+    scraped_at: Duration,
 }
 
 impl RestartCheck {
     pub(crate) fn findings(&self) -> Findings {
         let mut findings = self.shared.findings().clone();
-        if findings.tested_at.is_some_and(|at| at.elapsed() > TRIAL_LIFETIME) {
+        if findings.tried_at.is_some_and(|at| at.elapsed() > TRIAL_LIFETIME) {
             findings.failed_trials.clear();
         }
         findings
     }
 
+    /// Starts the trials if they are due, and returns the earlier findings. Those don't expire,
+    /// because they are as old as the scrape interval, which is unknown.
+    pub(crate) fn on_scrape(&mut self, now: Duration, running: &Cluster, network: &Network) -> Findings {
+        if now >= self.scraped_at + TRIALS_INTERVAL {
+            self.scraped_at = now;
+            let shared = Arc::clone(&self.shared);
+            let member = Member::new(running, network);
+            host::spawn(async move { shared.try_peers(&member).await });
+        }
+        self.shared.findings().clone()
+    }
+
     /// Starts the startup checks if they are due. `running` is the cluster file with which the
     /// process started.
     pub(crate) fn on_tick(&mut self, now: Duration, running: &Cluster, network: &Network) {
+        // A trial fails if its peer is just stopping. Don't hold that against the restarted peer.
+        self.shared.findings().failed_trials.retain(|trial| network.is_connected(trial.peer));
+
         if now < self.checked_at + FILES_INTERVAL {
             return;
         }
@@ -125,8 +155,8 @@ impl Shared {
     }
 
     async fn refresh(self: &Arc<Self>, member: &Arc<Member>) {
-        let _turn = self.testing.lock().await;
-        if self.findings().tested_at.is_some_and(|at| at.elapsed() < MAX_AGE) {
+        let mut tested_at = self.tested_at.lock().await;
+        if tested_at.is_some_and(|at| at.elapsed() < MAX_AGE) {
             return;
         }
 
@@ -139,6 +169,13 @@ impl Shared {
         let is_overdue = timeout(FILES_TIMEOUT, checks).await.is_err();
         self.findings().is_overdue = is_overdue;
 
+        self.try_peers(member).await;
+        *tested_at = Some(Instant::now());
+    }
+
+    async fn try_peers(&self, member: &Member) {
+        let began = Some(Instant::now());
+
         // The file on disk may name other certificates than those in use.
         let file = self.findings().file.clone();
         let cluster = file.as_deref().unwrap_or(&member.running);
@@ -148,9 +185,12 @@ impl Shared {
         }
         let failed = join_all(trials).await.into_iter().filter_map(Result::err).collect();
 
+        // The trials of a scrape and of a test may overlap. The later ones have the newer files.
         let mut findings = self.findings();
-        findings.failed_trials = failed;
-        findings.tested_at = Some(Instant::now());
+        if findings.tried_at <= began {
+            findings.failed_trials = failed;
+            findings.tried_at = began;
+        }
     }
 
     async fn check_files(

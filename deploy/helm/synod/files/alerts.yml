@@ -4,8 +4,8 @@
 # The rules page when `synod status` reports an outage, or when a role that is configured with spare members has none
 # left. A member that Prometheus can't scrape counts as down.
 #
-# Release 0.1.5 doesn't export synod_active, synod_reliable, synod_peer_reachable and synod_peer_listed, so the rules
-# use older metrics too.
+# Release 0.1.5 doesn't export synod_active, synod_reliable, synod_peer_reachable, synod_peer_listed and
+# synod_peer_trial_failed, so the rules use older metrics too.
 groups:
   # Each rule may use the results of the rules above it, so they must stay in one group and in this order.
   - name: synod
@@ -83,7 +83,19 @@ groups:
             or synod_learner_synced_slot + 1 < on (job) group_left job:synod:floor_slot
           ) * on (job, instance, node, exported_node) group_left (member) instance:synod:member
 
-      # The links between such members.
+      # The links that couldn't be connected again, with the dialing side in `member`. A slow disk or process at either
+      # end explains a timeout.
+      - record: member:synod:slow
+        expr: group by (job, member) (instance:synod:connected and on (job, instance, node, exported_node) synod_slow == 1)
+      - record: link:synod:failed_trial
+        expr: >-
+          group by (job, member, peer) (
+            (synod_peer_trial_failed == 1) * on (job, instance, node, exported_node) group_left (member) instance:synod:connected
+            unless on (job, member, cause) label_replace(member:synod:slow, "cause", "timeout", "", "")
+            unless on (job, peer, cause)
+              label_replace(label_replace(member:synod:slow, "cause", "timeout", "", ""), "peer", "$1", "member", "(.+)"))
+
+      # The links between active members, and the links between reliable members that would survive a restart.
       - record: link:synod:active
         expr: >-
           link:synod:connected and on (job, member) instance:synod:active
@@ -92,6 +104,9 @@ groups:
         expr: >-
           link:synod:connected and on (job, member) instance:synod:reliable
           and on (job, peer) label_replace(instance:synod:reliable, "peer", "$1", "member", "(.+)")
+          unless link:synod:failed_trial
+          unless on (job, member, peer) label_replace(label_replace(label_replace(link:synod:failed_trial,
+            "swap", "$1", "member", "(.+)"), "member", "$1", "peer", "(.+)"), "peer", "$1", "swap", "(.+)")
 
       # The cluster serves if its leader reaches a quorum and a learner, and some learner reaches a quorum. A leader
       # doesn't count if it has had slots in flight for two minutes without getting one chosen.

@@ -112,6 +112,13 @@ fn edit_file(fleet: &mut Fleet, index: usize) {
     });
 }
 
+/// Gives a running process certificates from the new CA, whether or not the others trust it.
+fn renew(fleet: &Fleet, index: usize) {
+    let process = &fleet.processes[index];
+    files::trust_both(&process.file);
+    process.roles.iter().for_each(|role| files::renew(&process.file, &role.to_string()));
+}
+
 /// Runs a gateway on a new host. Returns the host and the gateway's address.
 async fn start_gateway(fleet: &Fleet) -> (Host, String) {
     let host = Host::add();
@@ -161,9 +168,7 @@ async fn inject(fleet: &mut Fleet, fault: Fault) {
                 files::trust_both(&fleet.processes[index].file);
             }
             for index in some(fleet.indices(), 1 + below(count / 2 + 1)) {
-                let process = &fleet.processes[index];
-                files::trust_both(&process.file);
-                process.roles.iter().for_each(|role| files::renew(&process.file, &role.to_string()));
+                renew(fleet, index);
             }
         }
         // The observer's host exists only while it asks for the status.

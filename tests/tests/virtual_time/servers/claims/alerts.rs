@@ -7,7 +7,8 @@
 //!
 //! 1. An outage pages, and nothing else is called an outage.
 //! 2. A role's alert pages if the role is configured with spare members, and has none left.
-//! 3. It doesn't page otherwise. The rules may be too cautious only if several links are broken.
+//! 3. It doesn't page otherwise. The rules may be too cautious only if several links are broken, or
+//!    would fail to reconnect.
 //! 4. Nothing pages for a cluster without a problem.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,11 +23,12 @@ use super::*;
 
 /// The number of scrapes. The rules see them a minute apart, which covers the delay of every page.
 const SCRAPES: usize = 4;
-const NEW_IN_0_1_6: [&str; 6] = [
+const NEW_IN_0_1_6: [&str; 7] = [
     "synod_active",
     "synod_reliable",
     "synod_peer_reachable",
     "synod_peer_listed",
+    "synod_peer_trial_failed",
     "synod_learner_loading",
     "synod_learner_quota_exceeded",
 ];
@@ -99,7 +101,10 @@ impl Verdict {
 
         // Release 0.1.5 doesn't export all problems of a member, such as a disk that has yet to
         // refuse a vote. Something must still page, but it may be another alert.
-        let is_exact = upgrade == Upgrade::Finished || !self.problems.contains(&ProblemKind::Member);
+        // The same holds if a proposer would need a full acceptor after it has lost a link.
+        let has = |kind| self.problems.contains(&kind);
+        let is_exact =
+            !has(ProblemKind::Member) || (upgrade == Upgrade::Finished && !has(ProblemKind::Reconnect));
         let missing = |names: &str| format!("absent({})", pages(if is_exact { names } else { ".+" }));
         match self.outage {
             Some(ProblemKind::StoreFull) => return vec![missing("SynodClusterFull")],
@@ -108,14 +113,15 @@ impl Verdict {
             None => {}
         }
 
-        // Nothing in the metrics of release 0.1.5 shows a stale cluster file.
-        let hides_file = upgrade != Upgrade::Finished && self.problems.contains(&ProblemKind::StaleFile);
+        // Nothing in the metrics of release 0.1.5 shows a stale cluster file or a failed trial.
+        let hides_file =
+            upgrade != Upgrade::Finished && (has(ProblemKind::StaleFile) || has(ProblemKind::Reconnect));
         let is_visible = !hides_file && !hides_full_disk;
         let mut violations = vec![pages(OUTAGE_ALERTS)];
         for (alert, is_exhausted) in self.exhausted {
             if is_exhausted && is_visible {
                 violations.push(missing(alert));
-            } else if !is_exhausted && !self.problems.contains(&ProblemKind::BrokenLinks) {
+            } else if !is_exhausted && !has(ProblemKind::BrokenLinks) && !has(ProblemKind::Reconnect) {
                 violations.push(pages(alert));
             }
         }
@@ -185,19 +191,25 @@ impl Observation {
     }
 }
 
-/// Whether a line of a page is a sample that the rules mention, apart from histograms. promtool
-/// limits the number of samples in a query.
+/// Whether a line of a page is a sample that the rules mention, apart from histograms and trials
+/// that have succeeded. promtool limits the number of samples in a query.
 fn is_needed(line: &str) -> bool {
     let name = line.split(['{', ' ']).next().unwrap();
     (name.starts_with("synod_") || name.starts_with("etcd_"))
         && !name.contains("_seconds")
+        && !(name == "synod_peer_trial_failed" && line.ends_with(" 0"))
         && RULES.contains(name)
 }
 
-async fn scrape(fleet: &Fleet, index: usize) -> Option<String> {
+pub(super) async fn scrape(fleet: &Fleet, index: usize) -> Option<String> {
     let port = if fleet.layout == Layout::Etcd { 2379 } else { 7101 };
-    let address = format!("{}:{port}", fleet.processes[index].machine.host.address());
-    let (code, text) = timeout(Duration::from_secs(10), page(&address, "/metrics")).await.ok()?;
+    let host = &fleet.processes[index].machine.host;
+    let address = format!("{}:{port}", host.address());
+    let request = async move { timeout(Duration::from_secs(10), page(&address, "/metrics")).await };
+
+    // An encrypted cluster shows its metrics without a certificate only to the same host.
+    let reply = if fleet.is_encrypted() { host.spawn(request).await.unwrap() } else { request.await };
+    let (code, text) = reply.ok()?;
     (code == 200).then_some(text)
 }
 
@@ -260,6 +272,8 @@ fn alerts_agree_with_the_assessment() {
     use Fault::*;
     for_several_seeds(12, async || {
         let layout = each_of("LAYOUT", &[Layout::Daemons, Layout::Servers, Layout::TwoNames, Layout::Etcd]);
+
+        // `CutOffObserver` doesn't apply, because it changes only the view of `synod status`.
         let mut kinds = vec![FullDisk, FullStore, Crash, Partition, OneWayCuts, OneWayCuts];
         kinds.extend(match layout {
             Layout::Daemons => vec![PeerName, LearnersCutOff, Partition],
@@ -267,13 +281,13 @@ fn alerts_agree_with_the_assessment() {
             Layout::Etcd => vec![],
         });
         if layout != Layout::Etcd {
-            kinds.extend([EditedFile, EditedFile]);
+            kinds.extend([EditedFile, EditedFile, HalfRenewed, HalfRenewed, DeadGateway]);
         }
         let mut faults = some(kinds, [1, 1, 2, 3][below(4)]);
         faults.sort();
         faults.dedup();
 
-        check_alerts(draw_fleet(layout).await, async |fleet| {
+        check_alerts(fleet_for(layout, &faults).await, async |fleet| {
             for fault in faults {
                 inject(fleet, fault).await;
             }
@@ -312,6 +326,32 @@ fn alerts_page_when_a_role_loses_its_last_spare_or_its_last_member() {
             some(running(fleet, prefix), lost).into_iter().for_each(|index| fleet.kill(index));
         })
         .await;
+    });
+}
+
+#[test]
+fn alerts_page_when_failed_trial_handshakes_leave_no_spare() {
+    for_seeds(async || {
+        let (layout, role) = each_of(
+            "RENEWED",
+            &[
+                (Layout::Daemons, "a1"),
+                (Layout::Daemons, "p"),
+                (Layout::Daemons, "l"),
+                (Layout::Servers, "a1"),
+            ],
+        );
+        let fleet = fleet_for(layout, &[Fault::HalfRenewed]).await;
+        sleep(SETTLING).await;
+        let before = Observation::of(&fleet).await;
+
+        files::trust_both(&fleet.file);
+        some(running(&fleet, role), 2).into_iter().for_each(|index| renew(&fleet, index));
+        sleep(SETTLING).await;
+
+        let after = Observation::of(&fleet).await;
+        assert!(after.verdict.exhausted.iter().any(|(_, is_exhausted)| *is_exhausted), "{}", after.status);
+        assert_alerts_agree(&before, &after);
     });
 }
 

@@ -49,6 +49,57 @@ fn the_metrics_follow_the_cluster_file_without_a_status() {
     });
 }
 
+/// The number of failed trials in a scrape of this process.
+async fn failed_trials(fleet: &Fleet, index: usize) -> usize {
+    let text = alerts::scrape(fleet, index).await.unwrap();
+    text.lines().filter(|line| line.starts_with("synod_peer_trial_failed{") && line.ends_with(" 1")).count()
+}
+
+#[test]
+fn the_metrics_follow_the_trial_handshakes_without_a_status() {
+    for_seeds(async || {
+        let fleet = fleet_for(Layout::Daemons, &[Fault::HalfRenewed]).await;
+        let index = running(&fleet, "p1")[0];
+        let scrape_after = async |seconds| {
+            sleep(Duration::from_secs(seconds)).await;
+            failed_trials(&fleet, index).await
+        };
+
+        renew(&fleet, index);
+        assert_eq!(scrape_after(60).await, 0, "trials run without a scrape");
+        assert_eq!(scrape_after(60).await, 3, "a refused certificate goes unnoticed");
+
+        // The last scrape has started trials, which must end before the repair.
+        sleep(Duration::from_secs(2)).await;
+        fleet.processes.iter().for_each(|process| files::trust_both(&process.file));
+        for _ in 0..2 {
+            assert_eq!(scrape_after(5).await, 3, "every scrape starts trials");
+        }
+
+        scrape_after(60).await;
+        assert_eq!(scrape_after(5).await, 0, "a repair goes unnoticed");
+    });
+}
+
+#[test]
+fn a_failed_trial_is_forgotten_when_its_link_is_connected_again() {
+    for_seeds(async || {
+        let mut fleet = fleet_for(Layout::Daemons, &[Fault::HalfRenewed]).await;
+        let [proposer, acceptor] = ["p1", "a1"].map(|role| running(&fleet, role)[0]);
+        renew(&fleet, proposer);
+        sleep(RECOVERY).await;
+        failed_trials(&fleet, proposer).await;
+        sleep(Duration::from_secs(2)).await;
+
+        fleet.kill(acceptor);
+        files::trust_both(&fleet.processes[acceptor].file);
+        sleep(Duration::from_secs(3)).await;
+        fleet.restart(acceptor);
+        sleep(SETTLING).await;
+        assert_eq!(failed_trials(&fleet, proposer).await, 2);
+    });
+}
+
 #[test]
 fn slow_startup_checks_are_not_reported_as_passed() {
     for_seeds(async || {
