@@ -202,13 +202,15 @@ impl SharedWatch {
         (self.position.cursor, self.poll) = (WatchCursor { revision: after, more: 0 }, None);
     }
 
+    /// Returns this watch's poll, after joining or starting one if necessary.
+    fn join_poll(&mut self) -> Result<&Poll, CallError> {
+        let poll = self.poll.take().map_or_else(|| self.registry.join(&self.client, &self.position), Ok)?;
+        Ok(self.poll.insert(poll))
+    }
+
     /// Waits for changes. This is cancel-safe.
     pub(crate) async fn next_batch(&mut self) -> Result<Events, CallError> {
-        let poll = match &self.poll {
-            Some(poll) => poll,
-            None => self.poll.insert(self.registry.join(&self.client, &self.position)?),
-        };
-        let mut outcome = poll.outcome.clone();
+        let mut outcome = self.join_poll()?.outcome.clone();
         let outcome = outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
         self.poll = None;
         let (events, cursor) = outcome.unwrap_or(Err(Failure::Closed.into()))?;
@@ -238,5 +240,15 @@ impl SharedWatch {
         }
         self.position.cursor = self.position.cursor.max(*progress.borrow());
         Ok(Events::default())
+    }
+
+    /// Like `next_batch_or_progress`, for a watch in the middle of a revision. It shares the fetch
+    /// with the other watches there. A compaction since that fetch began doesn't matter, because
+    /// the watch has passed its start.
+    pub(crate) async fn continue_revision(&mut self) -> Result<Events, CallError> {
+        self.join_poll()?;
+        let changes = self.next_batch_or_progress().await;
+        self.leave_poll();
+        changes
     }
 }

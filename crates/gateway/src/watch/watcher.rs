@@ -518,7 +518,7 @@ impl Watcher {
     async fn fetch_ahead(&mut self, revision: Revision, mut batch_bytes: usize) -> Result<usize, CallError> {
         let mut bytes = self.backlog.bytes();
         while self.fetched < revision && (bytes == 0 || self.backlog.try_reserve(bytes + batch_bytes)) {
-            let changes = self.changes.next_batch_or_progress().await?;
+            let changes = self.changes.continue_revision().await?;
             batch_bytes = memory_bytes(&changes.events);
             bytes += batch_bytes;
             self.backlog.refill(&changes.events, bytes, &self.ctx.limiter);

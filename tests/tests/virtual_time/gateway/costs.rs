@@ -13,7 +13,7 @@ use super::server::Gateway;
 use crate::{Daemons, for_seeds, http, small_caps};
 
 /// The bytes that a member has sent and received.
-async fn traffic(daemons: &Daemons, member: impl Into<NodeId>) -> usize {
+pub(super) async fn traffic(daemons: &Daemons, member: impl Into<NodeId>) -> usize {
     let (_, metrics) = http::get(daemons, member.into(), "/metrics").await;
     let read = |name| {
         let line = metrics.lines().find(|line| line.starts_with(name)).unwrap();

@@ -14,9 +14,11 @@ use synod_gateway::api::etcdserverpb::{
 use synod_gateway::settings::Settings;
 use synod_gateway::{ListenConfig, Server};
 use synod_link::host::Host;
+use synod_protocol::LearnerId;
 use synod_protocol::random::Random;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::costs::traffic;
 use super::server::Gateway;
 use crate::frames::{Call, Connection};
 use crate::seeds::for_several_seeds;
@@ -251,6 +253,34 @@ fn i14_a_revision_larger_than_the_budget_is_fetched_while_its_fragments_are_read
             piece = next(&mut stream).await;
         }
         assert!(piece.canceled && piece.compact_revision > 0, "I14: the whole revision was in memory");
+    });
+}
+
+#[test]
+fn watchers_of_the_same_keys_fetch_a_huge_revision_once() {
+    const KEYS: usize = 70;
+    const WATCHERS: usize = 3;
+    for_seeds(async || {
+        let daemons = cluster("shared-revision", 256 << 20, KEYS).await;
+        let gateway = Gateway::launch(&daemons, &[], Some(1 << 30)).await;
+        let mut stream = tenant(&gateway).await.call("/etcdserverpb.Watch/Watch", &[]).await;
+        for _ in 0..WATCHERS {
+            watch(&mut stream, true).await;
+        }
+
+        let before = traffic(&daemons, LearnerId(1)).await;
+        daemons.client().txn(Txn::new().then(Action::Delete(KeyRange::prefix("k")))).await.unwrap();
+        let mut keys = vec![Vec::new(); WATCHERS];
+        while keys.iter().any(|keys| keys.len() <= KEYS) {
+            let piece = next(&mut stream).await;
+            assert!(!piece.canceled);
+            let deleted = piece.events.into_iter().map(|event| event.prev_kv.unwrap().key);
+            keys[piece.watch_id as usize].extend(deleted);
+        }
+        assert!(keys.iter().all(|keys| keys.is_sorted_by(|one, next| one < next)), "D18: {keys:?}");
+
+        let bytes = traffic(&daemons, LearnerId(1)).await - before;
+        assert!(bytes < 2 * KEYS * VALUE_BYTES, "the learner's traffic was {bytes} bytes");
     });
 }
 
