@@ -240,7 +240,7 @@ pub(super) fn merge(parts: &[Arc<Run>]) -> Run {
     let mut builder = RunBuilder::replacing(parts);
     let mut merging = MergingCursor::new(None, parts, &keys).expect("the runs are in memory");
     while let Some(cursor) = merging.current() {
-        builder.extend(cursor.key(), cursor.changes());
+        builder.push_item(cursor.key(), cursor.run.from, cursor.block.payload());
         merging.step(Cursor::advance).expect("the runs are in memory");
     }
     builder.finish()

@@ -225,6 +225,29 @@ pub(super) fn decode_all(from: HistoryPosition, mut bytes: &[u8]) -> impl Iterat
     })
 }
 
+/// Copies the entries of one key from a run that begins at `from`, for a run that begins at
+/// `new_from`. Only the first entry's position depends on that, so the rest needs no decoding.
+pub(super) fn copy_all(
+    from: HistoryPosition,
+    mut bytes: &[u8],
+    new_from: HistoryPosition,
+    out: &mut Vec<u8>,
+) {
+    out.push(bytes.get_u8());
+
+    // These are the numbers with which `encode` begins. The index within the slot isn't a delta.
+    let shifts = [
+        from.revision.0.wrapping_sub(new_from.revision.0),
+        from.spot.0.0.wrapping_sub(new_from.spot.0.0),
+        0,
+        from.time_us.wrapping_sub(new_from.time_us),
+    ];
+    for shift in shifts {
+        put_number(out, take_number(&mut bytes).wrapping_add(shift));
+    }
+    out.extend_from_slice(bytes);
+}
+
 pub(super) fn checksum(bytes: &[u8]) -> u32 {
     XxHash3_64::oneshot(bytes) as u32
 }

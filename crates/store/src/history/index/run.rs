@@ -13,7 +13,7 @@ use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 
 use super::block::{BlockWriter, HEADER_BYTES, block_bytes, common_prefix, is_intact};
-use super::entry::{IndexedChange, put_number};
+use super::entry::{IndexedChange, copy_all, decode_all, put_number};
 use super::filter::RangeFilter;
 use super::seek_cache::SeekCache;
 use crate::history::holes::overlaps;
@@ -63,7 +63,12 @@ impl Run {
         keys.sort_unstable();
 
         let mut builder = RunBuilder::new(from, to, 0);
-        keys.into_iter().for_each(|(key, place)| builder.extend(key, [changes[place]]));
+        builder.run.changes = changes.len() as u64;
+        builder.run.has_only_updates = changes.iter().all(IndexedChange::is_update);
+        for (key, place) in keys {
+            builder.move_to(key);
+            builder.push(&changes[place]);
+        }
         builder.finish()
     }
 
@@ -138,8 +143,9 @@ pub(super) struct RunBuilder {
     key: Vec<u8>,
     /// That item's entries so far.
     payload: Vec<u8>,
-    /// The change from which the next entry is delta-encoded.
-    previous: IndexedChange,
+    /// The last change in `payload`, from which the next entry is delta-encoded. `None` if there is
+    /// none, or if it hasn't been decoded.
+    previous: Option<IndexedChange>,
 }
 
 impl RunBuilder {
@@ -164,7 +170,7 @@ impl RunBuilder {
             block: BlockWriter::default(),
             key: Vec::new(),
             payload: Vec::new(),
-            previous: IndexedChange::origin(from),
+            previous: None,
         }
     }
 
@@ -172,13 +178,31 @@ impl RunBuilder {
     pub(super) fn replacing(parts: &[Arc<Run>]) -> RunBuilder {
         let tier = parts.iter().fold(0, |tier, part| tier.max(part.tier + 1));
         let mut builder = RunBuilder::new(parts[0].from, parts[parts.len() - 1].to, tier);
+        builder.run.changes = parts.iter().map(|part| part.changes).sum();
+        builder.run.has_only_updates = parts.iter().all(|part| part.has_only_updates);
         builder.contents.reserve(parts.iter().map(|part| part.bytes as usize).sum());
         builder
     }
 
-    /// Adds one or more changes of a key.
-    pub(super) fn extend(&mut self, key: &[u8], changes: impl IntoIterator<Item = IndexedChange>) {
-        if self.run.changes == 0 {
+    /// Adds an item of one of the replaced runs. That run begins at `from`.
+    pub(super) fn push_item(&mut self, key: &[u8], from: HistoryPosition, entries: &[u8]) {
+        self.move_to(key);
+
+        // Entries that neither continue an item nor overflow the block keep their encoding.
+        if self.payload.is_empty() && self.block.bytes() + entries.len() < BLOCK_BYTES.get() {
+            return copy_all(from, entries, self.run.from, &mut self.payload);
+        }
+
+        if self.previous.is_none() {
+            self.previous = decode_all(self.run.from, &self.payload).last();
+        }
+        decode_all(from, entries).for_each(|change| self.push(&change));
+    }
+
+    /// Makes `key` the current key. At least one change of it must follow.
+    fn move_to(&mut self, key: &[u8]) {
+        // An item stays open until the next change, so only an empty run has no payload here.
+        if self.payload.is_empty() {
             self.first_key = key.to_vec();
             self.key = key.to_vec();
         } else if key != self.key {
@@ -190,17 +214,20 @@ impl RunBuilder {
             self.key.clear();
             self.key.extend_from_slice(key);
         }
+    }
 
-        for change in changes {
-            if self.is_block_full() {
-                self.end_item();
-                self.end_block(&[key, &[0]].concat());
-            }
-            change.encode(&self.previous, &mut self.payload);
-            self.previous = change;
-            self.run.changes += 1;
-            self.run.has_only_updates &= change.is_update();
+    /// Adds a change of the current key.
+    fn push(&mut self, change: &IndexedChange) {
+        if self.is_block_full() {
+            self.end_item();
+            self.end_block(&[&self.key[..], &[0]].concat());
         }
+
+        match &self.previous {
+            Some(previous) => change.encode(previous, &mut self.payload),
+            None => change.encode(&IndexedChange::origin(self.run.from), &mut self.payload),
+        }
+        self.previous = Some(*change);
     }
 
     fn is_block_full(&self) -> bool {
@@ -210,7 +237,7 @@ impl RunBuilder {
     fn end_item(&mut self) {
         self.block.push(&self.key, &self.payload);
         self.payload.clear();
-        self.previous = IndexedChange::origin(self.run.from);
+        self.previous = None;
     }
 
     /// Closes the block, all of whose keys are less than `end`.

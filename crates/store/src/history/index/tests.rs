@@ -107,6 +107,43 @@ fn d14_the_index_shows_each_revision_as_it_was_while_writes_go_on() {
     assert!(model.history.index.lock().runs.len() < 40, "the runs of 190 pages are merged");
 }
 
+/// Everything that these runs say about their changes, by key and then by time.
+fn describe(runs: &[Arc<Run>]) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
+    let keys = KeyRange::all();
+    let mut merging = MergingCursor::new(None, runs, &keys).unwrap();
+    let mut described = Vec::new();
+    while let Some(cursor) = merging.current() {
+        for IndexedChange { revision, at, time_us, leases, before, after } in cursor.changes() {
+            let records = [before, after].map(|record| record.map(|it| (it.metadata, it.value)));
+            described.push((cursor.key().to_vec(), revision, at, time_us, leases, records));
+        }
+        merging.step(Cursor::advance).unwrap();
+    }
+    described
+}
+
+#[test]
+fn d18_a_merged_run_has_the_changes_of_its_parts() {
+    let mut model = Model::with_revisions(0);
+    for _ in 0..1_000 {
+        model.history.open.to.time_us += model.random.below(1_000_000);
+        model.write();
+    }
+    let index = |page: &Page| Arc::new(Run::of_page(page, page.head.from, page.head.to));
+    let mut runs = Vec::from_iter(model.history.pages.iter().map(|it| index(&it.page)));
+
+    // In the first merges, most keys are in only one part. In the last, some span two blocks.
+    while runs.len() > 1 {
+        let merge = |parts: &[Arc<Run>]| {
+            let merged = [Arc::new(cursor::merge(parts))];
+            assert_eq!(describe(&merged), describe(parts));
+            assert_eq!(merged[0].changes, describe(parts).len() as u64);
+            merged
+        };
+        runs = runs.chunks(3).flat_map(merge).collect();
+    }
+}
+
 #[test]
 fn d14_a_read_waits_until_the_index_has_reached_a_late_change() {
     let mut model = Model::with_revisions(1_000);
