@@ -20,7 +20,7 @@ use super::entry::{put_number, take_number};
 
 pub(super) const HEADER_BYTES: usize = 16;
 /// Keys are first compared in chunks of this many bytes, which is faster than byte by byte.
-const CHUNK_BYTES: usize = 16;
+const CHUNK_BYTES: usize = 8;
 
 /// The length of the block at the start of `bytes`, including its header.
 pub(super) fn block_bytes(mut bytes: &[u8]) -> usize {
@@ -33,8 +33,14 @@ pub(super) fn is_intact(block: &[u8]) -> bool {
 }
 
 pub(super) fn common_prefix(one: &[u8], other: &[u8]) -> usize {
-    let chunks = one.as_chunks::<CHUNK_BYTES>().0.iter().zip(other.as_chunks::<CHUNK_BYTES>().0);
-    let whole = chunks.take_while(|(one, other)| one == other).count() * CHUNK_BYTES;
+    let mut whole = 0;
+    for (one, other) in one.as_chunks::<CHUNK_BYTES>().0.iter().zip(other.as_chunks::<CHUNK_BYTES>().0) {
+        let different_bits = u64::from_le_bytes(*one) ^ u64::from_le_bytes(*other);
+        if different_bits != 0 {
+            return whole + different_bits.trailing_zeros() as usize / 8;
+        }
+        whole += CHUNK_BYTES;
+    }
     whole + one[whole..].iter().zip(&other[whole..]).take_while(|(one, other)| one == other).count()
 }
 
@@ -130,5 +136,18 @@ impl BlockReader {
         let start = self.items.len() - rest.len() + middle;
         self.payload = start..start + payload;
         true
+    }
+}
+
+#[test]
+fn the_common_prefix_ends_at_the_first_difference_or_with_the_shorter_key() {
+    let key = [7; 3 * CHUNK_BYTES + 3];
+    for shared in 0..key.len() {
+        assert_eq!(common_prefix(&key, &key[..shared]), shared);
+        for bit in [0x01, 0x80] {
+            let mut other = key;
+            other[shared..].iter_mut().for_each(|byte| *byte ^= bit);
+            assert_eq!(common_prefix(&key, &other), shared);
+        }
     }
 }

@@ -5,7 +5,6 @@
 //! keys that have the least in common, such as the last key in `/events/` and the first key in
 //! `/pods/`. These are the top levels of the trie that SuRF stores (Zhang et al., 2018).
 
-use bytes::Bytes;
 use synod_protocol::message::KeyRange;
 
 use super::block::common_prefix;
@@ -25,8 +24,8 @@ pub(super) struct RangeFilter {
 struct EmptyRange {
     /// The length of the common prefix of the two keys around the range.
     shared_bytes: usize,
-    first: Bytes,
-    end: Bytes,
+    first: Vec<u8>,
+    end: Vec<u8>,
 }
 
 impl RangeFilter {
@@ -39,12 +38,12 @@ impl RangeFilter {
         }
 
         // Shortening a bound must narrow the range, never widen it.
-        let covering = match lower.get(..MAX_BOUND_BYTES) {
-            Some(prefix) => KeyRange::prefix(prefix.to_vec()),
-            None => KeyRange::one(lower.to_vec()),
+        let after_lower = match lower.get(..MAX_BOUND_BYTES) {
+            Some(prefix) => KeyRange::prefix(prefix.to_vec()).end.map(Vec::from),
+            None => Some([lower, &[0]].concat()),
         };
-        let Some(first) = covering.end else { return };
-        let end = Bytes::copy_from_slice(&upper[..upper.len().min(MAX_BOUND_BYTES)]);
+        let Some(first) = after_lower else { return };
+        let end = upper[..upper.len().min(MAX_BOUND_BYTES)].to_vec();
 
         self.empty.truncate(MAX_RANGES - 1);
         let place = self.empty.partition_point(|range| range.shared_bytes <= shared_bytes);
@@ -54,6 +53,6 @@ impl RangeFilter {
     /// Whether the run certainly has none of these keys.
     pub(super) fn excludes(&self, keys: &KeyRange) -> bool {
         let Some(end) = &keys.end else { return false };
-        self.empty.iter().any(|range| range.first <= keys.first && *end <= range.end)
+        self.empty.iter().any(|range| range.first[..] <= keys.first[..] && end[..] <= range.end[..])
     }
 }
