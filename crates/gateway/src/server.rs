@@ -10,6 +10,7 @@ pub(crate) mod authority;
 pub(crate) mod bare;
 mod client_pool;
 mod connection;
+mod connection_memory;
 mod health;
 mod http;
 mod http1;
@@ -52,6 +53,7 @@ use crate::limits::Limiters;
 use crate::membership::{FirstPort, Membership, scheme};
 use crate::metrics::{self, Exporter};
 use crate::server::client_pool::ClientPool;
+use crate::server::connection_memory::{ConnectionMemory, OpenConnection};
 use crate::server::port::{Port, Socket};
 use crate::server::rules::PortPlan;
 use crate::server::write_buffer::Unsent;
@@ -98,7 +100,7 @@ impl ListenConfig {
 }
 
 /// An accepted connection and the configuration of its port, as sent to a worker.
-type Accepted = (Socket, Arc<PortPlan>);
+type Accepted = (Socket, Arc<PortPlan>, Option<OpenConnection>);
 
 /// A running gateway: the ports to which etcd clients connect, and the threads that serve them.
 #[derive(Debug)]
@@ -113,6 +115,7 @@ pub struct Server {
     _advertised_hosts: Option<Arc<AdvertisedHosts>>,
     listeners: Mutex<Vec<(Port, Arc<PortPlan>)>>,
     membership: Arc<Membership>,
+    memory: MemoryGauge,
     poller: JoinSet<()>,
     workers: Vec<mpsc::UnboundedSender<Accepted>>,
     threads: Vec<thread::JoinHandle<()>>,
@@ -202,11 +205,12 @@ impl Server {
         let bound = first.bound().unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
 
         let port = FirstPort { scheme: scheme(&port.config.cluster), typed: &port.config.address, bound };
-        let memory_bytes = match memory_bytes {
-            Some(given) => given,
-            None if host::is_virtual() => u64::MAX,
-            None => MemoryGauge::of_tool().usage().limit_bytes,
+        let memory = match memory_bytes {
+            given if host::is_virtual() => MemoryGauge::unmeasured(given),
+            Some(given) => MemoryGauge::new(Some(given)),
+            None => MemoryGauge::of_tool(),
         };
+        let memory_bytes = memory.usage().limit_bytes;
         let has_own_urls = !settings.advertise_client_urls.is_empty();
         let membership =
             Arc::new(Membership::new(cluster, port, memory_bytes, settings, probes, registry).await);
@@ -236,6 +240,7 @@ impl Server {
             _advertised_hosts: advertised_hosts,
             listeners: Mutex::new(listeners),
             membership: Arc::clone(&membership),
+            memory,
             poller,
             workers,
             threads,
@@ -280,17 +285,23 @@ impl Server {
 
     /// Accepts connections until the future is dropped. A new connection is closed at once if
     /// keeping it would leave too few file descriptors for the gateway's connections to the
-    /// cluster.
+    /// cluster, or too little memory.
     pub async fn serve(&self) -> Infallible {
         self.membership.poller().wait_for_term().await;
+        let mut memory = ConnectionMemory::new(self.memory.usage().limit_bytes);
         let mut next_log_at = Instant::now();
         for worker in self.workers.iter().cycle() {
             let (accepted, port) = self.accept().await;
             let reason = match accepted {
                 Ok(stream) if stream.is_admitted() => {
-                    // The send can't fail: the workers outlive this loop.
-                    let _ = worker.send((stream, port));
-                    continue;
+                    // A member that refused its probes would be restarted, although it serves.
+                    let open = memory.admit(|| self.memory.usage());
+                    if open.is_some() || port.config.only_health {
+                        // The send can't fail: the workers outlive this loop.
+                        let _ = worker.send((stream, port, open));
+                        continue;
+                    }
+                    connection_memory::TOO_MANY.into()
                 }
                 Ok(_refused) => file_limit::TOO_MANY.into(),
                 Err(error) => {
@@ -356,13 +367,14 @@ async fn run_worker(
     let unsent = Unsent::default();
     let pool = Arc::new(ClientPool::new(cluster, Options { deadline: REQUEST_TIMEOUT }, membership, logins));
 
-    while let Some((socket, port)) = connections.recv().await {
+    while let Some((socket, port, open)) = connections.recv().await {
         let (pool, exporter, stopping) = (Arc::clone(&pool), Arc::clone(&exporter), stopping.subscribe());
         let unsent = unsent.clone();
         host::spawn(async move {
             if let Err(error) = connection::serve(pool, exporter, port, socket, stopping, unsent).await {
                 debug!(%error, "a connection has ended");
             }
+            drop(open);
         });
     }
 
