@@ -304,6 +304,33 @@ class ChartTest(unittest.TestCase):
         for kind in "ConfigMap", "PersistentVolumeClaim":
             render_live(CHART, [it for it in left if it["kind"] == kind], self.folder, renamed, "synod")
 
+    def test_another_charts_cluster_is_not_replaced(self) -> None:
+        objects = render(CHART, values=BASE)
+        running, left = as_running(objects, "synod"), as_uninstalled(objects, "synod")[1:]
+        server(running)["command"] = ["etcd"]
+        one(running, "StatefulSet")["spec"]["selector"]["matchLabels"]["app.kubernetes.io/name"] = "etcd"
+        left[0]["metadata"]["labels"] = {"app.kubernetes.io/instance": "synod", "app.kubernetes.io/component": "etcd"}
+        for live in running, left:
+            self.assertRaisesRegex(Refused, "another chart", self.upgrade, live, BASE)
+            self.upgrade(live, {**BASE, "fullnameOverride": "synod-synod"})
+
+        # A claim that its user has created in advance is served.
+        del left[0]["metadata"]["labels"]
+        render_live(CHART, left, self.folder, BASE, "synod")
+
+    def test_an_upgrade_cannot_change_the_size_of_the_claims(self) -> None:
+        live = as_running(render(CHART, values=BASE), "synod")
+        self.assertRaisesRegex(Refused, "storage.size=20Gi", self.upgrade, live, {**BASE, "storage": {"size": "30Gi"}})
+        self.upgrade(live, {**BASE, "storage": {"size": "20480Mi"}})
+
+    def test_a_hint_names_every_parent_chart(self) -> None:
+        outer = Path(tempfile.mkdtemp(dir=self.folder))
+        shutil.copytree(self.parent(CHART, "etcd"), outer / "charts/app")
+        about = {"apiVersion": "v2", "name": "outer", "version": "1.0.0", "dependencies": [{"name": "app", "version": "*"}]}
+        (outer / "Chart.yaml").write_text(json.dumps(about))
+        with self.assertRaisesRegex(Refused, "--set app.etcd.nameOverride=synod"):
+            render(outer, values={"app": {"etcd": BASE}})
+
     def test_a_claim_can_ignore_the_global_storage_class(self) -> None:
         for shared, own, expected in ("fast", "", "fast"), ("fast", "own", "own"), ("fast", "-", None), ("-", "", ""), ("", "", None):
             storage = {"storage": {"className": own}}

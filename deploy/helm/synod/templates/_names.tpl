@@ -15,7 +15,13 @@
 
 {{/* How a message tells the user to set one of this chart's values. The value's name follows. */}}
 {{- define "synod.set" -}}
---set {{ if not .Chart.IsRoot }}{{ .Chart.Name }}.{{ end }}
+{{- /* A subchart's path is ROOT/charts/PARENT/charts/ALIAS/templates, with any number of parents. */ -}}
+--set {{ range $index, $part := splitList "/" (dir .Template.BasePath) }}{{ if and $index (eq (mod $index 2) 0) }}{{ $part }}.{{ end }}{{ end }}
+{{- end }}
+
+{{/* Not empty if this StatefulSet is Synod's. */}}
+{{- define "synod.runsServers" -}}
+{{- range .spec.template.spec.containers }}{{ if has "synod-server" (.command | default list) }}true{{ end }}{{ end }}
 {{- end }}
 
 {{/* The DNS domain of the pods. */}}

@@ -19,7 +19,7 @@ That chart needed tls.existingSecret there, because it would have generated new 
 {{- $running := dict }}
 {{- range $statefulSets.items }}
 {{- $isOwn := dig "metadata" "annotations" "meta.helm.sh/release-name" "" . | eq $.Release.Name }}
-{{- if and $isOwn (has "synod-server" ((first .spec.template.spec.containers).command | default list)) }}
+{{- if and $isOwn (include "synod.runsServers" .) }}
 {{- $_ := set $running .metadata.name (get .spec.selector.matchLabels "app.kubernetes.io/name") }}
 {{- end }}
 {{- end }}

@@ -1,14 +1,22 @@
-{{- /* Refuses upgrades that would change a selector or lose the quorum. These checks need `lookup`, so `helm template` skips them. */}}
+{{- /* Refuses upgrades that would change an immutable field or lose the quorum. These checks need `lookup`, so `helm template` skips them. */}}
 {{- if .Release.IsUpgrade }}
 {{- $name := include "synod.name" . }}
 {{- $namespace := .Release.Namespace }}
 {{- $set := include "synod.set" . }}
 {{- $live := lookup "apps/v1" "StatefulSet" $namespace $name }}
+{{- /* replacement-checks.yaml refuses the StatefulSet of another chart. */}}
+{{- if and $live (not (include "synod.runsServers" $live)) }}{{ $live = dict }}{{ end }}
 
 {{- if $live }}
 {{- $app := get $live.spec.selector.matchLabels "app.kubernetes.io/name" }}
 {{- if ne $app (include "synod.appName" .) }}
 {{- fail (printf "this upgrade would change the selector of the StatefulSet %s, which is immutable. Nothing was changed.\nhint: add %snameOverride=%s %[2]sfullnameOverride=%[1]s" $name $set $app) }}
+{{- end }}
+
+{{- $size := (first $live.spec.volumeClaimTemplates).spec.resources.requests.storage | toString }}
+{{- $areComparable := regexMatch "^([0-9.]+[MGT]i?){2}$" (print $size .Values.storage.size) }}
+{{- if and $areComparable (ne (include "synod.bytes" $size) (include "synod.bytes" .Values.storage.size)) }}
+{{- fail (printf "Kubernetes can't change storage.size of an installed release. Nothing was changed.\nhint: add %sstorage.size=%s. To get more space, enlarge each claim with `kubectl edit pvc data-%s-1` and so on, and raise `quota`" $set $size $name) }}
 {{- end }}
 {{- end }}
 
