@@ -21,6 +21,11 @@ pub(crate) const INDEX_TIMER: NamedTimer = NamedTimer::new("history index");
 const SLICE_BYTES: Cap<u64> = Cap::size(2 << 20, 0..=10_000);
 /// The pause between two slices, in milliseconds.
 const PAUSE_MS: u64 = 4;
+/// The number of slices, about 1 GiB, after which the pauses grow to `LONG_PAUSE_MS`. Few readers
+/// need the older changes of such a long history. Reading them at full speed would slow down other
+/// work that follows a restart, such as sending a snapshot to a peer.
+const FAST_SLICES: u64 = 512;
+const LONG_PAUSE_MS: u64 = 60;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Indexer {
@@ -29,6 +34,8 @@ pub(super) struct Indexer {
     /// The last slot to index. `None` until a leader has reported which slots are chosen.
     last: Option<Slot>,
     is_timer_set: bool,
+    /// The number of pauses since the last restart.
+    pauses: u64,
 }
 
 impl Indexer {
@@ -36,6 +43,7 @@ impl Indexer {
     pub(super) fn restart(&mut self) {
         self.has_work = true;
         self.last = None;
+        self.pauses = 0;
     }
 
     /// Resumes the work if it has paused. `known` is the highest slot that is known to be chosen.
@@ -62,10 +70,26 @@ impl Indexer {
             Ok(true) => self.has_work = state.expects_history || self.last.is_none_or(|last| applied < last),
             Ok(false) => {
                 self.is_timer_set = true;
-                effects.set_named_timer(INDEX_TIMER, Delay::exactly(PAUSE_MS));
+                effects.set_named_timer(INDEX_TIMER, Delay::exactly(self.begin_pause()));
             }
             // The disk is behind or failing, which the store has logged. The next tick tries again.
             Err(_) => {}
         }
+    }
+
+    /// Counts a pause, and returns its length in milliseconds.
+    fn begin_pause(&mut self) -> u64 {
+        self.pauses += 1;
+        if self.pauses <= FAST_SLICES { PAUSE_MS } else { LONG_PAUSE_MS }
+    }
+}
+
+#[test]
+fn only_the_newest_part_of_a_history_is_indexed_at_full_speed() {
+    let mut indexer = Indexer::default();
+    for _ in 0..2 {
+        indexer.restart();
+        assert!((0..FAST_SLICES).all(|_| indexer.begin_pause() == PAUSE_MS));
+        assert_eq!(indexer.begin_pause(), LONG_PAUSE_MS);
     }
 }
