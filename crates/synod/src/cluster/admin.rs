@@ -13,7 +13,7 @@ use synod_client::{CallError, Client, Failure, Refusal};
 use synod_console::eprintln;
 use synod_operator::certificates::{self, AUTHORITY_KEY};
 use synod_operator::membership::{self, Edit, HostReplacement, MemberAddress, Membership, parse_node};
-use synod_operator::{ScopedCluster, bootstrap, restore, status, wait_for_redundancy};
+use synod_operator::{ScopedCluster, bootstrap, status, wait_for_redundancy};
 use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, MAX_VALUE_BYTES, NodeId, Rosters};
 
@@ -334,14 +334,7 @@ impl Admin {
                 );
                 Ok(Exit::Ok)
             }
-            Step::Recover(recover) => {
-                let name_absent = async {
-                    if let Some(line) = restore::absent_founders(&invocation.cluster).await {
-                        eprintln!("{line}");
-                    }
-                };
-                tokio::join!(name_absent, recover.run(invocation)).1
-            }
+            Step::Recover(recover) => recover.run(invocation).await,
             Step::Upgrade => {
                 let timeout = invocation.deadline.max(bootstrap::STARTUP_TIMEOUT);
                 let version =

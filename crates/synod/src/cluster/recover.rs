@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use clap::Args;
 use synod_console::{Output, eprintln};
+use synod_operator::restore;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, Settings};
 use synod_recovery::{ExamineOptions, Rescue};
@@ -54,6 +55,21 @@ impl Recover {
         let other = self.into.as_ref().map(|file| other_cluster(file, invocation)).transpose()?;
         let new = other.as_ref().unwrap_or(invocation);
 
+        let name_absent = async {
+            if let Some(line) = restore::absent_founders(&new.cluster).await {
+                eprintln!("{line}");
+            }
+        };
+        let ((), result) = tokio::join!(name_absent, self.recover(invocation, new));
+
+        if let Some(other) = &other {
+            other.close().await;
+        }
+        result
+    }
+
+    /// Recovers the cluster of `invocation`. Unless the result is saved, it is loaded into `new`.
+    async fn recover(self, invocation: &Invocation, new: &Invocation) -> anyhow::Result<Exit> {
         let is_piped = self.save.as_deref() == Some(Path::new(STDIO));
         if is_piped {
             ensure!(
@@ -118,12 +134,8 @@ impl Recover {
             return Ok(Exit::Failed);
         }
 
-        let restored =
-            rescue.restore((&new.cluster, &new.settings), &new.client(), |line| eprintln!("{line}")).await;
-        if let Some(other) = &other {
-            other.close().await;
-        }
-        let (cluster, revision) = restored?;
+        let (cluster, revision) =
+            rescue.restore((&new.cluster, &new.settings), &new.client(), |line| eprintln!("{line}")).await?;
         eprintln!("recovered: cluster {cluster} accepts writes, starting at revision {revision}");
         Ok(Exit::Ok)
     }

@@ -96,9 +96,14 @@ fn a_restore_names_a_dead_host_and_its_advice_works() {
     recovery.wait_for("would wait for them");
     restore.wait_for(&format!("a3, p3, l3 at {}", at[2]));
     restore.wait_for("out of the cluster file");
+
+    // With `--into`, the warning is about the other file.
+    std::fs::copy(folder.join("cluster.toml"), folder.join("three.toml")).unwrap();
+    write_file(folder, &[&at[0], &at[1]]);
+    spawn("synod", folder, "admin recover saved --into three.toml", folder.join("into.log"))
+        .wait_for("would wait for them");
     drop((restore, recovery, servers, silent));
 
-    write_file(folder, &[&at[0], &at[1]]);
     let servers = [1, 2].map(|id| server(folder, id, "new"));
     expect(folder, "restore saved", Ok("the cluster accepts writes"));
     expect(folder, "get a", Ok("kept"));
