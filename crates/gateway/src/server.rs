@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use futures::future::select_all;
+use futures::future::{join, select_all};
 use synod_client::Options;
 use synod_console::file_limit;
 use synod_console::memory::MemoryGauge;
@@ -285,37 +285,44 @@ impl Server {
 
     /// Accepts connections until the future is dropped. A new connection is closed at once if
     /// keeping it would leave too few file descriptors for the gateway's connections to the
-    /// cluster, or too little memory.
+    /// cluster. It is also closed if it would leave too little memory.
     pub async fn serve(&self) -> Infallible {
         self.membership.poller().wait_for_term().await;
+
+        // Connections wait for memory here, because the kernel resets them if its queue overflows.
+        let (queue, waiting) = mpsc::unbounded_channel();
+        join(self.accept_all(queue), self.admit_all(waiting)).await.0
+    }
+
+    async fn accept_all(&self, queue: mpsc::UnboundedSender<(Socket, Arc<PortPlan>)>) -> Infallible {
+        let mut next_log_at = Instant::now();
+        loop {
+            // The sends can't fail, because the receivers outlive this loop.
+            let (accepted, port) = self.accept().await;
+            match accepted {
+                Ok(socket) if !socket.is_admitted() => log_refusal(file_limit::TOO_MANY, &mut next_log_at),
+                // A member that refused its probes would be restarted, although it serves.
+                Ok(socket) if port.config.only_health => _ = self.workers[0].send((socket, port, None)),
+                Ok(socket) => _ = queue.send((socket, port)),
+                Err(error) => {
+                    log_refusal(&error.to_string(), &mut next_log_at);
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
+                }
+            }
+        }
+    }
+
+    /// Distributes the waiting connections to the workers, as far as the memory allows.
+    async fn admit_all(&self, mut waiting: mpsc::UnboundedReceiver<(Socket, Arc<PortPlan>)>) {
         let mut memory = ConnectionMemory::new(self.memory.usage().limit_bytes);
         let mut next_log_at = Instant::now();
         for worker in self.workers.iter().cycle() {
-            let (accepted, port) = self.accept().await;
-            let reason = match accepted {
-                Ok(stream) if stream.is_admitted() => {
-                    // A member that refused its probes would be restarted, although it serves.
-                    let open = memory.admit(|| self.memory.usage());
-                    if open.is_some() || port.config.only_health {
-                        // The send can't fail: the workers outlive this loop.
-                        let _ = worker.send((stream, port, open));
-                        continue;
-                    }
-                    connection_memory::TOO_MANY.into()
-                }
-                Ok(_refused) => file_limit::TOO_MANY.into(),
-                Err(error) => {
-                    tokio::time::sleep(ACCEPT_BACKOFF).await;
-                    error.to_string()
-                }
-            };
-
-            if Instant::now() >= next_log_at {
-                next_log_at = Instant::now() + LOG_INTERVAL;
-                warn!("can't accept a connection: {reason}");
+            let Some((socket, port)) = waiting.recv().await else { return };
+            match memory.admit(|| self.memory.usage()).await {
+                Some(open) => _ = worker.send((socket, port, Some(open))),
+                None => log_refusal(connection_memory::TOO_MANY, &mut next_log_at),
             }
         }
-        unreachable!("there is at least one worker")
     }
 
     /// Whether the cluster has a leader. Becomes false only after some seconds without a leader.
@@ -349,6 +356,14 @@ impl Server {
         // block until their requests to close the sessions time out.
         drop((self.listeners, self.poller, self.workers));
         self.threads.into_iter().for_each(|thread| drop(thread.join()));
+    }
+}
+
+/// Logs why a connection was refused, unless it is too early for another such line.
+fn log_refusal(reason: &str, next_log_at: &mut Instant) {
+    if Instant::now() >= *next_log_at {
+        *next_log_at = Instant::now() + LOG_INTERVAL;
+        warn!("can't accept a connection: {reason}");
     }
 }
 

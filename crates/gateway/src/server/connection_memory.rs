@@ -4,17 +4,28 @@
 //! Most of a connection's memory is inside the HTTP and TLS libraries, and varies by a factor of
 //! three, so no quota can count it. A fixed limit on connections would either refuse some that fit,
 //! or admit too many. The gateway therefore measures the process instead.
+//!
+//! A connection allocates its memory only after it has been accepted. So when many arrive at once,
+//! the gateway accepts as many as would fit at worst, and waits until it can measure them.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use synod_console::memory::Usage;
+use tokio::time::{Instant, sleep_until};
 
 /// The reason that is logged for a refused connection.
 pub(super) const TOO_MANY: &str =
     "too many connections for the memory limit: raise the limit, or find the clients that open so many";
 
-/// The memory of a typical idle connection.
-const TYPICAL_BYTES: u64 = 40_000;
+/// The most memory that a new connection is expected to allocate. It touches only a part of that,
+/// but `RLIMIT_DATA` counts all of it.
+const ALLOCATED_BYTES: u64 = 400_000;
+/// The most memory that an idle connection is expected to touch, with TLS and a watch.
+const RESIDENT_BYTES: u64 = 128_000;
+/// The time within which a new connection is expected to have allocated its memory.
+const SETTLING: Duration = Duration::from_millis(500);
 
 /// Counts a connection as open until it is dropped.
 pub(super) type OpenConnection = Arc<()>;
@@ -22,68 +33,94 @@ pub(super) type OpenConnection = Arc<()>;
 /// The client connections of one gateway.
 pub(super) struct ConnectionMemory {
     limit_bytes: u64,
+    /// This many connections are admitted without a measurement.
+    guaranteed: u64,
     /// Has one more reference for each open connection.
     open: OpenConnection,
-    /// The largest number of connections that have been open at the same time.
-    peak: u64,
+    /// For each recent connection, the time from which a measurement includes it. Oldest first.
+    settled_at: VecDeque<Instant>,
 }
 
 impl ConnectionMemory {
     /// `limit_bytes` is the memory limit of the process.
     pub(super) fn new(limit_bytes: u64) -> ConnectionMemory {
-        ConnectionMemory { limit_bytes, open: Arc::default(), peak: 0 }
+        // If something else fills the memory, refusing the first few clients wouldn't help.
+        let guaranteed = limit_bytes / 4 / ALLOCATED_BYTES;
+        ConnectionMemory { limit_bytes, guaranteed, open: Arc::default(), settled_at: VecDeque::new() }
     }
 
-    /// Admits one more connection, unless it might exhaust the memory.
-    pub(super) fn admit(&mut self, measure: impl FnOnce() -> Usage) -> Option<OpenConnection> {
+    /// Admits one more connection, unless the memory is nearly full. Waits for up to `SETTLING`.
+    pub(super) async fn admit(&mut self, measure: impl Fn() -> Usage) -> Option<OpenConnection> {
         let count = Arc::strong_count(&self.open) as u64;
+        loop {
+            let now = Instant::now();
+            self.settled_at.drain(..self.settled_at.partition_point(|at| *at <= now));
+            if count <= self.guaranteed {
+                break;
+            }
 
-        // The allocator retains the memory of closed connections, so a measurement counts it as
-        // used, although new connections reuse it.
-        let needs_more_memory = count > self.peak;
-        // If something else fills the memory, refusing clients wouldn't help.
-        let is_significant = count * TYPICAL_BYTES > self.limit_bytes / 4;
-        if needs_more_memory && is_significant {
             let Usage { limit_bytes, used_bytes } = measure();
-            if used_bytes > limit_bytes - limit_bytes / 16 {
+            let free_bytes = limit_bytes.saturating_sub(used_bytes);
+            if free_bytes < limit_bytes / 16 {
                 return None;
+            }
+
+            let unsettled_bytes = self.settled_at.len() as u64 * ALLOCATED_BYTES;
+            match self.settled_at.front() {
+                Some(at) if unsettled_bytes > free_bytes - limit_bytes / 32 => sleep_until(*at).await,
+                _ => break,
             }
         }
 
-        self.peak = self.peak.max(count);
+        // The allocator retains the memory of closed connections, so it is still measured as used.
+        // New connections reuse most of it, and must not be refused forever.
+        self.guaranteed = self.guaranteed.max(count.min(self.limit_bytes / RESIDENT_BYTES));
+        self.settled_at.push_back(Instant::now() + SETTLING);
         Some(Arc::clone(&self.open))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
+
     use super::*;
 
-    const LIMIT_BYTES: u64 = 160 * TYPICAL_BYTES;
+    const LIMIT_BYTES: u64 = 1_000 * RESIDENT_BYTES;
 
-    /// Opens connections until one is refused. `used_bytes` gets the number of open ones.
-    fn fill(memory: &mut ConnectionMemory, used_bytes: impl Fn(u64) -> u64) -> Vec<OpenConnection> {
-        let usage = |open| Usage { limit_bytes: LIMIT_BYTES, used_bytes: used_bytes(open) };
-        (0..1_000).map_while(|open| memory.admit(|| usage(open))).collect()
+    /// Opens connections until one is refused. Each allocates `each_bytes` only after a delay.
+    async fn storm(memory: &mut ConnectionMemory, other_bytes: u64, each_bytes: u64) -> u64 {
+        let open = RefCell::new(Vec::<(Instant, OpenConnection)>::new());
+        let measure = || {
+            let allocated = open.borrow().partition_point(|(at, _)| at.elapsed() > SETTLING / 2);
+            Usage { limit_bytes: LIMIT_BYTES, used_bytes: other_bytes + allocated as u64 * each_bytes }
+        };
+
+        while let Some(connection) = memory.admit(measure).await {
+            open.borrow_mut().push((Instant::now(), connection));
+        }
+        open.into_inner().len() as u64
     }
 
-    #[test]
-    fn i14_connections_are_admitted_until_the_memory_is_nearly_full() {
-        for (each_bytes, admitted) in [(TYPICAL_BYTES / 2, 301), (2 * TYPICAL_BYTES, 76)] {
-            let mut memory = ConnectionMemory::new(LIMIT_BYTES);
-            assert_eq!(fill(&mut memory, |open| open * each_bytes).len(), admitted);
+    #[tokio::test(start_paused = true)]
+    async fn i14_a_storm_of_connections_nearly_fills_the_memory() {
+        // The cheap connections of one storm must not let the next storm exceed the limit.
+        let mut memory = ConnectionMemory::new(LIMIT_BYTES);
+        for each_bytes in [ALLOCATED_BYTES, RESIDENT_BYTES / 8, RESIDENT_BYTES / 2] {
+            let bytes = storm(&mut memory, 0, each_bytes).await * each_bytes;
+            assert!((LIMIT_BYTES / 16 * 15..LIMIT_BYTES).contains(&bytes), "{bytes} for {each_bytes}");
         }
     }
 
-    #[test]
-    fn closed_connections_make_room_although_their_memory_is_retained() {
-        let mut memory = ConnectionMemory::new(LIMIT_BYTES);
-        let admitted = fill(&mut memory, |open| open * TYPICAL_BYTES).len();
-        assert_eq!(fill(&mut memory, |_| LIMIT_BYTES).len(), admitted);
+    #[tokio::test(start_paused = true)]
+    async fn some_connections_are_admitted_even_if_something_else_fills_the_memory() {
+        assert_eq!(storm(&mut ConnectionMemory::new(LIMIT_BYTES), 2 * LIMIT_BYTES, 0).await, 80);
     }
 
-    #[test]
-    fn connections_always_get_a_quarter_of_the_memory() {
-        assert_eq!(fill(&mut ConnectionMemory::new(LIMIT_BYTES), |_| 2 * LIMIT_BYTES).len(), 40);
+    #[tokio::test(start_paused = true)]
+    async fn closed_connections_make_room_although_their_memory_is_retained() {
+        let mut memory = ConnectionMemory::new(LIMIT_BYTES);
+        let admitted = storm(&mut memory, 0, RESIDENT_BYTES).await;
+        assert_eq!(storm(&mut memory, LIMIT_BYTES, 0).await, admitted);
     }
 }
