@@ -63,6 +63,8 @@ use crate::settings::{REQUEST_TIMEOUT, Settings};
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Minimum time between two log lines about refused connections.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum time between two readings of the memory limit.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// During a shutdown, the gateway closes its connections once no request has been in progress for
 /// this long. Streams, `Lock` and `Campaign` don't count. The gateway doesn't close the connections
@@ -316,9 +318,21 @@ impl Server {
     async fn admit_all(&self, mut waiting: mpsc::UnboundedReceiver<(Socket, Arc<PortPlan>)>) {
         let mut memory = ConnectionMemory::new(self.memory.usage().limit_bytes);
         let mut next_log_at = Instant::now();
+
+        // A container can be resized while it runs.
+        let mut gauge = self.memory.clone();
+        let mut refreshed_at = Instant::now();
+        let mut measure = || {
+            if refreshed_at.elapsed() >= REFRESH_INTERVAL {
+                refreshed_at = Instant::now();
+                gauge.refresh();
+            }
+            gauge.usage()
+        };
+
         for worker in self.workers.iter().cycle() {
             let Some((socket, port)) = waiting.recv().await else { return };
-            match memory.admit(|| self.memory.usage()).await {
+            match memory.admit(&mut measure).await {
                 Some(open) => _ = worker.send((socket, port, Some(open))),
                 None => log_refusal(connection_memory::TOO_MANY, &mut next_log_at),
             }

@@ -9,11 +9,11 @@
 //! the gateway accepts as many as would fit at worst, and waits until it can measure them.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use synod_console::memory::Usage;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 /// The reason that is logged for a refused connection.
 pub(super) const TOO_MANY: &str =
@@ -26,19 +26,21 @@ const ALLOCATED_BYTES: u64 = 400_000;
 const RESIDENT_BYTES: u64 = 128_000;
 /// The time within which a new connection is expected to have allocated its memory.
 const SETTLING: Duration = Duration::from_millis(500);
+/// How often a waiting connection checks whether others have closed or settled.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Counts a connection as open until it is dropped.
-pub(super) type OpenConnection = Arc<()>;
+/// Counts a connection as open until it is dropped. The outer `Arc` identifies the connection, and
+/// the inner one is shared by all.
+pub(super) type OpenConnection = Arc<Arc<()>>;
 
 /// The client connections of one gateway.
 pub(super) struct ConnectionMemory {
-    limit_bytes: u64,
     /// This many connections are admitted without a measurement.
     guaranteed: u64,
     /// Has one more reference for each open connection.
-    open: OpenConnection,
-    /// For each recent connection, the time from which a measurement includes it. Oldest first.
-    settled_at: VecDeque<Instant>,
+    open: Arc<()>,
+    /// The connections that a measurement may not include yet, with the times of their admission.
+    unsettled: VecDeque<(Instant, Weak<Arc<()>>)>,
 }
 
 impl ConnectionMemory {
@@ -46,15 +48,14 @@ impl ConnectionMemory {
     pub(super) fn new(limit_bytes: u64) -> ConnectionMemory {
         // If something else fills the memory, refusing the first few clients wouldn't help.
         let guaranteed = limit_bytes / 4 / ALLOCATED_BYTES;
-        ConnectionMemory { limit_bytes, guaranteed, open: Arc::default(), settled_at: VecDeque::new() }
+        ConnectionMemory { guaranteed, open: Arc::default(), unsettled: VecDeque::new() }
     }
 
     /// Admits one more connection, unless the memory is nearly full. Waits for up to `SETTLING`.
-    pub(super) async fn admit(&mut self, measure: impl Fn() -> Usage) -> Option<OpenConnection> {
-        let count = Arc::strong_count(&self.open) as u64;
+    pub(super) async fn admit(&mut self, mut measure: impl FnMut() -> Usage) -> Option<OpenConnection> {
         loop {
-            let now = Instant::now();
-            self.settled_at.drain(..self.settled_at.partition_point(|at| *at <= now));
+            self.unsettled.drain(..self.unsettled.partition_point(|(at, _)| at.elapsed() >= SETTLING));
+            let count = Arc::strong_count(&self.open) as u64;
             if count <= self.guaranteed {
                 break;
             }
@@ -65,24 +66,27 @@ impl ConnectionMemory {
                 return None;
             }
 
-            let unsettled_bytes = self.settled_at.len() as u64 * ALLOCATED_BYTES;
-            match self.settled_at.front() {
-                Some(at) if unsettled_bytes > free_bytes - limit_bytes / 32 => sleep_until(*at).await,
-                _ => break,
+            self.unsettled.retain(|(_, connection)| connection.strong_count() > 0);
+            if self.unsettled.len() as u64 * ALLOCATED_BYTES <= free_bytes - limit_bytes / 32 {
+                // The allocator retains the memory of closed connections, so it is still measured
+                // as used. New connections reuse most of it, and must not be refused forever.
+                self.guaranteed = self.guaranteed.max(count.min(limit_bytes / RESIDENT_BYTES));
+                break;
             }
+            sleep(POLL_INTERVAL).await;
         }
 
-        // The allocator retains the memory of closed connections, so it is still measured as used.
-        // New connections reuse most of it, and must not be refused forever.
-        self.guaranteed = self.guaranteed.max(count.min(self.limit_bytes / RESIDENT_BYTES));
-        self.settled_at.push_back(Instant::now() + SETTLING);
-        Some(Arc::clone(&self.open))
+        let connection = Arc::new(Arc::clone(&self.open));
+        self.unsettled.push_back((Instant::now(), Arc::downgrade(&connection)));
+        Some(connection)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
+
+    use futures::FutureExt;
 
     use super::*;
 
@@ -122,5 +126,20 @@ mod tests {
         let mut memory = ConnectionMemory::new(LIMIT_BYTES);
         let admitted = storm(&mut memory, 0, RESIDENT_BYTES).await;
         assert_eq!(storm(&mut memory, LIMIT_BYTES, 0).await, admitted);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_that_close_at_once_do_not_delay_the_next() {
+        let mut memory = ConnectionMemory::new(LIMIT_BYTES);
+        let half_full = || Usage { limit_bytes: LIMIT_BYTES, used_bytes: LIMIT_BYTES / 2 };
+        let mut held = Vec::new();
+        for _ in 0..2_000 {
+            held.push(memory.admit(half_full).await.unwrap());
+        }
+
+        sleep(SETTLING).await;
+        for _ in 0..2_000 {
+            assert!(memory.admit(half_full).now_or_never().flatten().is_some());
+        }
     }
 }
