@@ -314,7 +314,8 @@ class ChartTest(unittest.TestCase):
             self.assertRaisesRegex(Refused, "another chart", self.upgrade, live, BASE)
             self.upgrade(live, {**BASE, "fullnameOverride": "synod-synod"})
 
-        # A claim that its user has created in advance is served.
+        # These are served: the claims of a running Synod, and a claim that its user has created in advance.
+        self.upgrade(as_running(objects, "synod") + left, BASE)
         del left[0]["metadata"]["labels"]
         render_live(CHART, left, self.folder, BASE, "synod")
 
