@@ -29,9 +29,13 @@ const SETTLING: Duration = Duration::from_millis(500);
 /// How often a waiting connection checks whether others have closed or settled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Counts a connection as open until it is dropped. The outer `Arc` identifies the connection, and
-/// the inner one is shared by all.
-pub(super) type OpenConnection = Arc<Arc<()>>;
+/// Counts a connection as open until it is dropped.
+pub(super) struct OpenConnection {
+    /// A reference to [`ConnectionMemory::open`].
+    _counted: Arc<()>,
+    /// Keeps this connection's entry in [`ConnectionMemory::unsettled`] alive.
+    _alive: Arc<()>,
+}
 
 /// The client connections of one gateway.
 pub(super) struct ConnectionMemory {
@@ -40,7 +44,7 @@ pub(super) struct ConnectionMemory {
     /// Has one more reference for each open connection.
     open: Arc<()>,
     /// The connections that a measurement may not include yet, with the times of their admission.
-    unsettled: VecDeque<(Instant, Weak<Arc<()>>)>,
+    unsettled: VecDeque<(Instant, Weak<()>)>,
 }
 
 impl ConnectionMemory {
@@ -76,9 +80,9 @@ impl ConnectionMemory {
             sleep(POLL_INTERVAL).await;
         }
 
-        let connection = Arc::new(Arc::clone(&self.open));
-        self.unsettled.push_back((Instant::now(), Arc::downgrade(&connection)));
-        Some(connection)
+        let alive = Arc::new(());
+        self.unsettled.push_back((Instant::now(), Arc::downgrade(&alive)));
+        Some(OpenConnection { _counted: Arc::clone(&self.open), _alive: alive })
     }
 }
 
