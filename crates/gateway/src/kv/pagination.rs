@@ -278,6 +278,23 @@ impl KeyOrderPager {
         Ok(bytes)
     }
 
+    /// Whether `kv` makes a first page of `page_bytes` half full, while the learner has more to send.
+    ///
+    /// With large values, a page takes several replies. If the read has to wait for memory, it should
+    /// find that out before it fetches them, because it would have to fetch them again.
+    fn turns_out_long(&self, page_bytes: usize, kv: &KeyValue) -> bool {
+        let half_bytes = PAGE_BYTES.get() / 2;
+        page_bytes < half_bytes && page_bytes + memory_bytes(kv) >= half_bytes && !self.list.has_last_page()
+    }
+
+    /// Claims the memory for everything after `kv`, so that the request waits at most once. `kv`
+    /// follows `page_bytes` of the first page.
+    async fn claim_rest(&self, share: &mut Share, page_bytes: usize, kv: &KeyValue) -> Result<(), EtcdError> {
+        // If the lookahead hasn't arrived yet, assume that it is as large as this entry.
+        let lookahead_bytes = if self.list.has_last_page() { 0 } else { memory_bytes(kv) };
+        share.prepare_buffer(self.later_bytes(page_bytes).await? + lookahead_bytes)
+    }
+
     /// Reads the first page of a serializable read. Retries until the learner has reached the
     /// high-water mark, which is the highest revision that this gateway has reported to a client.
     async fn first_local_page(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
@@ -329,14 +346,11 @@ impl KeyOrderPager {
         }
 
         while let Some(kv) = self.next_match().await? {
-            if let Some(share) = &mut share
-                && let Err(error) = share.add_buffer(memory_bytes(&kv))
-            {
-                // Let the request wait once, for all the memory that it needs. If the lookahead
-                // hasn't arrived yet, assume that it is as large as this entry.
-                let lookahead_bytes = if self.list.has_last_page() { 0 } else { memory_bytes(&kv) };
-                share.expect_buffer(self.later_bytes(bytes).await? + lookahead_bytes);
-                return Err(error);
+            if let Some(share) = &mut share {
+                let is_charged = share.add_buffer(memory_bytes(&kv)).is_ok();
+                if !is_charged || self.turns_out_long(bytes, &kv) {
+                    self.claim_rest(share, bytes, &kv).await?;
+                }
             }
 
             // The first page of a sorted read is fetched with values, but later pages can be

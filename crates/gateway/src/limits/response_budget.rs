@@ -120,9 +120,12 @@ impl Share {
         self.cover()
     }
 
-    /// Records that the next attempt needs `bytes` more than the attempt that has just failed.
-    pub(crate) fn expect_buffer(&mut self, bytes: usize) {
-        self.buffer_bytes += bytes;
+    /// Takes the memory for `bytes` of buffers that will be added later. If that fails, the next
+    /// [wait](Share::wait_to_retry) includes them.
+    pub(crate) fn prepare_buffer(&mut self, bytes: usize) -> Result<(), EtcdError> {
+        self.add_buffer(bytes)?;
+        self.remove_buffer(bytes);
+        Ok(())
     }
 
     /// Adds a buffer even if the budget is exhausted. Use this only to replace memory that the
