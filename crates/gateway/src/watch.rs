@@ -163,10 +163,13 @@ impl WatchSession {
     async fn serve(&mut self, requests: Requests<WatchRequest>) -> Result<(), Status> {
         let mut requests = requests.ready_chunks(REQUEST_BATCH.get());
         while let Some(batch) = requests.next().await {
-            let received = batch
-                .into_iter()
-                .filter_map(|request| request.map(|request| request.request_union).transpose());
-            self.handle_requests(received.collect::<Result<_, _>>()?).await?;
+            // `batch` has room for a full batch, about 90 kB, which no quota counts. `collect` would
+            // reuse that allocation, and keep it while the requests wait for the cluster (I14).
+            let mut received = Vec::new();
+            for request in batch {
+                received.extend(request?.request_union);
+            }
+            self.handle_requests(received).await?;
         }
         Ok(())
     }
