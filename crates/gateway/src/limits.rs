@@ -91,6 +91,8 @@ pub(crate) struct CallerLimiter {
     list_bytes: AtomicUsize,
     /// The memory that currently counts against the tenant's quota.
     reserved_bytes: AtomicUsize,
+    /// The sum of the tenant's [`CallOverhead`](memory_quota::CallOverhead)s.
+    overhead_bytes: AtomicUsize,
     /// The number of the tenant's responses that hold part of the response budget.
     shares: AtomicUsize,
     /// Permits for the tenant's scans.
@@ -149,6 +151,7 @@ impl Limiters {
             list_window: Semaphore::new(fair_scheduling::LIST_WINDOW_BYTES),
             list_bytes: 0.into(),
             reserved_bytes: 0.into(),
+            overhead_bytes: 0.into(),
             shares: 0.into(),
             scans: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_SCAN).clamp(2, 1 << 20)),
             sorts: Semaphore::new(1),
@@ -299,6 +302,34 @@ mod tests {
         assert!(greedy.reserve(100 << 20).is_err());
         drop(reserve);
         assert!(second.reserve(128 << 20).is_ok());
+    }
+
+    #[test]
+    fn i14_waiting_calls_are_limited_by_the_memory_and_not_by_the_quota() {
+        let calls = |limiter: &Arc<CallerLimiter>| {
+            let call = |_| {
+                let mut overhead = memory_quota::CallOverhead::default();
+                overhead.charge_to(limiter).ok().map(|()| overhead)
+            };
+            Vec::from_iter((0..100_000).map_while(call))
+        };
+        let tenants = |memory_bytes| {
+            let shared = Limiters::new(&Tuning { held_bytes: 1 << 20, ..Tuning::default() }, memory_bytes);
+            [1, 2].map(|name| shared.of(Caller::User(name.to_string())))
+        };
+        assert_eq!(calls(&tenants(4 << 30)[0]).len(), 100_000);
+
+        let [greedy, modest] = tenants(256 << 20);
+        let mut held = calls(&greedy);
+        assert_eq!(held.len() / 1_000, 16, "I14");
+        assert_eq!(calls(&modest).len() / 1_000, 4, "A8");
+
+        // A call that moves to its user no longer counts for its address.
+        held.drain(1_000..);
+        held.iter_mut().for_each(|call| call.charge_to(&modest).unwrap());
+        assert_eq!(greedy.overhead_bytes.load(Relaxed), 0);
+        drop(held);
+        assert_eq!(calls(&greedy).len() / 1_000, 16);
     }
 
     #[test]

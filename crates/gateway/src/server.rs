@@ -19,6 +19,7 @@ mod inbox;
 mod json;
 mod origin;
 mod port;
+mod read_turn;
 mod router;
 pub(crate) mod rules;
 mod stalled_reader;

@@ -24,6 +24,9 @@ use crate::error::EtcdError;
 /// The fixed amount of memory that is charged for each request and each watch. This amount also
 /// covers small messages, so a message up to this size causes no further charge.
 pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
+/// The memory that an RPC needs until it responds, in addition to `SMALL_MESSAGE_BYTES`. A waiting
+/// put takes about 5 kB in total, and a waiting list about 11 kB.
+const CALL_OVERHEAD_BYTES: usize = 8 << 10;
 /// The unit in which a tenant's memory is added to the [`QuotaTotal`]. It is so large that small
 /// requests rarely touch the total, which all threads share.
 const STEP_BYTES: usize = 256 << 10;
@@ -61,6 +64,38 @@ impl QuotaTotal {
         let is_modest = after / STEP_BYTES <= self.max_steps / 4;
         let reserve_steps = if is_modest { self.max_steps / 2 } else { 0 };
         steps <= (self.max_steps + reserve_steps).cast_signed() || after <= ASSURED_BYTES
+    }
+}
+
+/// Counts the tasks and library buffers of one RPC, from its arrival until this value is dropped.
+///
+/// They count only against the [`QuotaTotal`], which protects the process. Charging them to the
+/// tenant's quota would reduce the number of RPCs that a given `held_bytes` allows, even with plenty
+/// of memory.
+#[derive(Debug, Default)]
+pub(crate) struct CallOverhead(Option<Arc<CallerLimiter>>);
+
+impl CallOverhead {
+    /// Attributes the overhead to this tenant, instead of any earlier one. Fails if memory is scarce
+    /// and the tenant has many RPCs already.
+    pub(crate) fn charge_to(&mut self, limiter: &Arc<CallerLimiter>) -> Result<(), EtcdError> {
+        if self.0.as_ref().is_some_and(|charged| Arc::ptr_eq(charged, limiter)) {
+            return Ok(());
+        }
+
+        *self = CallOverhead(Some(Arc::clone(limiter)));
+        let before = limiter.overhead_bytes.fetch_add(CALL_OVERHEAD_BYTES, Relaxed);
+        let fits = limiter.shared.quota_total.record(before, before + CALL_OVERHEAD_BYTES);
+        if fits { Ok(()) } else { Err(EtcdError::Busy) }
+    }
+}
+
+impl Drop for CallOverhead {
+    fn drop(&mut self) {
+        if let Some(limiter) = &self.0 {
+            let before = limiter.overhead_bytes.fetch_sub(CALL_OVERHEAD_BYTES, Relaxed);
+            limiter.shared.quota_total.record(before, before - CALL_OVERHEAD_BYTES);
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::error::Error;
 use std::net::Ipv4Addr;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -24,6 +25,7 @@ use crate::authentication::identity::claimed_user;
 use crate::context::CallContext;
 use crate::error::EtcdError;
 use crate::grpc::Paced;
+use crate::limits::memory_quota::CallOverhead;
 use crate::metrics::{Exporter, RpcRecorder};
 use crate::origin::{Origin, Peer};
 use crate::server::authority::AuthorityFilter;
@@ -36,6 +38,7 @@ use crate::server::inbox::Inbox;
 use crate::server::json;
 use crate::server::origin;
 use crate::server::port::Socket;
+use crate::server::read_turn::ReadTurn;
 use crate::server::router::{self, RefusedToken};
 use crate::server::rules::{PortPlan, SubjectCounts};
 use crate::server::stalled_reader::{self, Delivery};
@@ -166,12 +169,14 @@ impl Connection {
         };
 
         let was_heard = reader.was_heard();
-        let stream = tokio::io::join(&mut reader, writer);
         if is_http2 {
+            let turn = ReadTurn::default();
+            let stream = tokio::io::join(turn.reader(&mut reader), writer);
             let held_bytes = self.anonymous.membership.cluster().tuning.held_bytes;
             let handle = |request, inbox| Arc::clone(self).handle(request, Some(inbox));
             let rules = (&self.port.rules, &*was_heard);
-            http2::serve(stream, &self.anonymous.limiter, held_bytes, rules, stopping.clone(), handle)
+            let limiter = &self.anonymous.limiter;
+            turn.run(pin!(http2::serve(stream, limiter, held_bytes, rules, stopping.clone(), handle)))
                 .await?;
 
             // An HTTP/2 client keeps sending window updates while it reads. If one reached a closed
@@ -186,7 +191,7 @@ impl Connection {
         }
 
         let handle = |request| Arc::clone(self).handle(request, None);
-        Ok(http1::serve(stream, stopping, handle).await?)
+        Ok(http1::serve(tokio::io::join(&mut reader, writer), stopping, handle).await?)
     }
 
     /// Handles one request, and adds CORS headers to the response if its origin is allowed. With
@@ -247,6 +252,24 @@ impl Connection {
                 .rights_of("", Consistency::Stale)
                 .await
                 .is_ok_and(|rights| rights.login)
+    }
+
+    /// Authenticates a request, and returns its context. That may wait for the cluster, so the
+    /// request's `overhead` counts for the client's address until the tenant is known.
+    async fn admit(
+        &self,
+        request: &mut Request<Body>,
+        identity: &ClientIdentity,
+        overhead: &mut CallOverhead,
+    ) -> Result<Arc<CallContext>, EtcdError> {
+        overhead.charge_to(&self.anonymous.limiter)?;
+        let mut ctx = self.pool.context_for(request, identity, &self.anonymous).await?;
+        if ctx.subject() == Some("") {
+            ctx = self.limited_by_address(&ctx);
+        }
+
+        overhead.charge_to(&ctx.limiter)?;
+        Ok(ctx)
     }
 
     /// Checks and authenticates one request, and passes it to the handler of its method.
@@ -326,14 +349,14 @@ impl Connection {
         // first, and never see the reason.
         let fails_fast = !self.anonymous.membership.poller().has_leader()
             && self.anonymous.client.firm_refusal().is_some();
+        let mut overhead = CallOverhead::default();
         let found = if fails_fast {
             Err(EtcdError::NoLeader)
         } else {
-            self.pool.context_for(&mut request, identity, &self.anonymous).await
+            self.admit(&mut request, identity, &mut overhead).await
         };
 
         let mut ctx = match found {
-            Ok(ctx) if ctx.subject() == Some("") => self.limited_by_address(&ctx),
             Ok(ctx) => ctx,
             Err(error @ EtcdError::BadToken) if is_watch => {
                 origin.log_denial(&claimed_user(identity, request.headers()), &error.into());

@@ -6,10 +6,12 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde_json::json;
 use synod_gateway::api::etcdserverpb::RangeRequest;
+use synod_protocol::LearnerId;
 use tokio::time::{sleep, timeout};
 
 use super::server::Gateway;
 use crate::frames::Connection;
+use crate::http::get;
 use crate::{Daemons, for_seeds};
 
 #[test]
@@ -58,5 +60,57 @@ fn i14_large_responses_wait_for_memory_and_their_writes_take_effect_once() {
             assert!(response.to_string().len() > 300_000, "A8: {response}");
         }
         assert_eq!(gateway.ask("kv/range", json!({"key": "put"})).await["kvs"][0]["version"], "2");
+    });
+}
+
+#[test]
+fn a_list_that_has_to_wait_fetches_only_one_reply_twice() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("queued-lists", (1, 1, 1)).await;
+        let gateway = Gateway::launch(&daemons, &[], Some(256 << 20)).await;
+        for key in ["k1", "k2", "k3", "k4"] {
+            daemons.client().put(key, "v".repeat(600_000)).await.unwrap();
+        }
+        let sent_bytes = async || {
+            let (_, metrics) = get(&daemons, LearnerId(1).into(), "/metrics").await;
+            let lines = metrics.lines().filter(|line| line.starts_with("synod_sent_bytes_total"));
+            lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum::<u64>()
+        };
+
+        // Unread lists use up their tenant's part of the budget.
+        let connection = Connection::open(gateway.address()).await;
+        let request = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let mut unread = Vec::new();
+        let mut fetched_bytes = 0;
+        for _ in 0..16 {
+            let before = sent_bytes().await;
+            unread.push(connection.unary("/etcdserverpb.KV/Range", &request).await);
+            sleep(Duration::from_millis(300)).await;
+            fetched_bytes = sent_bytes().await - before;
+        }
+        assert_eq!(fetched_bytes / 600_000, 1, "the last list has fetched {fetched_bytes} bytes");
+    });
+}
+
+#[test]
+fn i14_waiting_calls_are_refused_only_if_memory_is_scarce() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("waiting-calls", (1, 1, 1)).await;
+        for (memory_bytes, is_refused) in [(32 << 20, true), (1 << 30, false)] {
+            let gateway = Gateway::launch(&daemons, &[], Some(memory_bytes)).await;
+            let connection = Connection::open(gateway.address()).await;
+            let mut unfinished = Vec::new();
+            for _ in 0..2_500 {
+                unfinished.push(connection.call("/etcdserverpb.KV/Put", &[]).await);
+            }
+            sleep(Duration::from_secs(1)).await;
+
+            let response = gateway.ask("kv/range", json!({"key": "k"})).await.to_string();
+            assert_eq!(response.contains("too many requests"), is_refused, "I14: {response}");
+
+            drop(unfinished);
+            sleep(Duration::from_secs(1)).await;
+            assert!(gateway.ask("kv/range", json!({"key": "k"})).await["header"].is_object());
+        }
     });
 }
