@@ -321,7 +321,7 @@ mod tests {
 
         let [greedy, modest] = tenants(256 << 20);
         let mut held = calls(&greedy);
-        assert_eq!(held.len() / 1_000, 16, "I14");
+        assert_eq!(held.len() / 1_000, 18, "I14");
         assert_eq!(calls(&modest).len() / 1_000, 4, "A8");
 
         // A call that moves to its user no longer counts for its address.
@@ -329,7 +329,7 @@ mod tests {
         held.iter_mut().for_each(|call| call.charge_to(&modest).unwrap());
         assert_eq!(greedy.overhead_bytes.load(Relaxed), 0);
         drop(held);
-        assert_eq!(calls(&greedy).len() / 1_000, 16);
+        assert_eq!(calls(&greedy).len() / 1_000, 18);
     }
 
     #[test]

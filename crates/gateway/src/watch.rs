@@ -163,8 +163,8 @@ impl WatchSession {
     async fn serve(&mut self, requests: Requests<WatchRequest>) -> Result<(), Status> {
         let mut requests = requests.ready_chunks(REQUEST_BATCH.get());
         while let Some(batch) = requests.next().await {
-            // `batch` has room for a full batch, about 90 kB, which no quota counts. `collect` would
-            // reuse that allocation, and keep it while the requests wait for the cluster (I14).
+            // `batch` has room for a full batch, about 90 kB, which no quota counts. `collect`
+            // would reuse that allocation, and keep it while the requests wait (I14).
             let mut received = Vec::new();
             for request in batch {
                 received.extend(request?.request_union);

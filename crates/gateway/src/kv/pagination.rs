@@ -278,10 +278,10 @@ impl KeyOrderPager {
         Ok(bytes)
     }
 
-    /// Whether `kv` makes a first page of `page_bytes` half full, while the learner has more to send.
+    /// Whether `kv` makes a first page of `page_bytes` half full, while the learner has more.
     ///
-    /// With large values, a page takes several replies. If the read has to wait for memory, it should
-    /// find that out before it fetches them, because it would have to fetch them again.
+    /// With large values, a page takes several replies. If the read has to wait for memory, it
+    /// should find that out before it fetches them, because it would have to fetch them again.
     fn turns_out_long(&self, page_bytes: usize, kv: &KeyValue) -> bool {
         let half_bytes = PAGE_BYTES.get() / 2;
         page_bytes < half_bytes && page_bytes + memory_bytes(kv) >= half_bytes && !self.list.has_last_page()

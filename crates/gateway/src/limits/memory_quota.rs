@@ -26,7 +26,7 @@ use crate::error::EtcdError;
 pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
 /// The memory that an RPC needs until it responds, in addition to `SMALL_MESSAGE_BYTES`. A waiting
 /// put takes about 5 kB in total, and a waiting list about 11 kB.
-const CALL_OVERHEAD_BYTES: usize = 8 << 10;
+const CALL_OVERHEAD_BYTES: usize = 7 << 10;
 /// The unit in which a tenant's memory is added to the [`QuotaTotal`]. It is so large that small
 /// requests rarely touch the total, which all threads share.
 const STEP_BYTES: usize = 256 << 10;
@@ -70,14 +70,14 @@ impl QuotaTotal {
 /// Counts the tasks and library buffers of one RPC, from its arrival until this value is dropped.
 ///
 /// They count only against the [`QuotaTotal`], which protects the process. Charging them to the
-/// tenant's quota would reduce the number of RPCs that a given `held_bytes` allows, even with plenty
-/// of memory.
+/// tenant's quota would reduce the number of RPCs that a given `held_bytes` allows, even with
+/// plenty of memory.
 #[derive(Debug, Default)]
 pub(crate) struct CallOverhead(Option<Arc<CallerLimiter>>);
 
 impl CallOverhead {
-    /// Attributes the overhead to this tenant, instead of any earlier one. Fails if memory is scarce
-    /// and the tenant has many RPCs already.
+    /// Attributes the overhead to this tenant, instead of any earlier one. Fails if memory is
+    /// scarce and the tenant has many RPCs already.
     pub(crate) fn charge_to(&mut self, limiter: &Arc<CallerLimiter>) -> Result<(), EtcdError> {
         if self.0.as_ref().is_some_and(|charged| Arc::ptr_eq(charged, limiter)) {
             return Ok(());
