@@ -43,6 +43,10 @@ const QUOTA_BYTES_PER_SCAN: usize = 8 << 20;
 /// passes, and of jobs on blocking threads. Each limit is the process's memory limit divided by
 /// this size, but at least two. For example, 1 GiB allows 8 of each.
 const MEMORY_BYTES_PER_JOB: u64 = 128 << 20;
+/// The number of [probes](CallerLimiter::begin_probe) that a tenant can always run at once.
+const OWN_PROBES: usize = 16;
+/// The number of further probes, which all tenants share.
+const SHARED_PROBES: usize = 512;
 /// The process's memory limit is divided by this number to get its *write window*: the total size
 /// of the [large writes](CallerLimiter::begin_write) in flight. One tenant can use half of it.
 const WRITE_WINDOW_DIVISOR: u64 = 32;
@@ -64,6 +68,8 @@ pub(crate) struct Limiters {
     quota_bytes: usize,
     quota_total: QuotaTotal,
     responses: ResponseBudget,
+    /// The shared permits for [probes](CallerLimiter::begin_probe).
+    probes: Semaphore,
     /// Permits for scans, shared by all tenants.
     scans: Semaphore,
     /// Permits for [sorted passes](CallerLimiter::begin_sort), shared by all tenants.
@@ -87,6 +93,8 @@ pub(crate) struct CallerLimiter {
     /// Limits the bytes of lists (range reads) that the tenant is fetching at once. One permit is
     /// one byte.
     list_window: Semaphore,
+    /// The tenant's own permits for [probes](CallerLimiter::begin_probe).
+    probes: Semaphore,
     /// The estimated size of the tenant's next list.
     list_bytes: AtomicUsize,
     /// The memory that currently counts against the tenant's quota.
@@ -124,6 +132,7 @@ impl Limiters {
             responses: ResponseBudget::new(memory_bytes, quota_bytes),
             scans: Semaphore::new(max_jobs),
             sorts: Semaphore::new(max_jobs),
+            probes: Semaphore::new(SHARED_PROBES),
             offloaded_jobs: Semaphore::new(max_jobs).into(),
             writes: Semaphore::new(write_bytes),
             tenant_write_bytes: write_bytes / 2,
@@ -155,6 +164,7 @@ impl Limiters {
             shares: 0.into(),
             scans: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_SCAN).clamp(2, 1 << 20)),
             sorts: Semaphore::new(1),
+            probes: Semaphore::new(OWN_PROBES),
             writes: Semaphore::new(self.tenant_write_bytes),
             jobs: Semaphore::new(2).into(),
             password_checks: Semaphore::new(2),
@@ -307,29 +317,27 @@ mod tests {
     #[test]
     fn i14_waiting_calls_are_limited_by_the_memory_and_not_by_the_quota() {
         let calls = |limiter: &Arc<CallerLimiter>| {
-            let call = |_| {
-                let mut overhead = memory_quota::CallOverhead::default();
-                overhead.charge_to(limiter).ok().map(|()| overhead)
-            };
-            Vec::from_iter((0..100_000).map_while(call))
+            Vec::from_iter((0..100_000).map_while(|_| memory_quota::CallOverhead::of(limiter).ok()))
         };
         let tenants = |memory_bytes| {
             let shared = Limiters::new(&Tuning { held_bytes: 1 << 20, ..Tuning::default() }, memory_bytes);
-            [1, 2].map(|name| shared.of(Caller::User(name.to_string())))
+            [1, 2, 3].map(|name| shared.of(Caller::User(name.to_string())))
         };
         assert_eq!(calls(&tenants(4 << 30)[0]).len(), 100_000);
 
-        let [greedy, modest] = tenants(256 << 20);
+        let [greedy, modest, last] = tenants(256 << 20);
         let mut held = calls(&greedy);
-        assert_eq!(held.len() / 1_000, 18, "I14");
-        assert_eq!(calls(&modest).len() / 1_000, 4, "A8");
+        assert_eq!(held.len() / 1_000, 38, "I14");
+        let reserve = calls(&modest);
+        assert_eq!([reserve.len() / 1_000, calls(&last).len() / 100], [9, 2], "A8");
+        drop(reserve);
 
         // A call that moves to its user no longer counts for its address.
         held.drain(1_000..);
         held.iter_mut().for_each(|call| call.charge_to(&modest).unwrap());
         assert_eq!(greedy.overhead_bytes.load(Relaxed), 0);
         drop(held);
-        assert_eq!(calls(&greedy).len() / 1_000, 18);
+        assert_eq!(calls(&greedy).len() / 1_000, 38);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::kv::range_options::{
     build_range_response, is_filtered, is_key_order, is_partial, read_consistency, validate_range,
 };
 use crate::kv::sorted_range::SortedPager;
-use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
+use crate::limits::memory_quota::{CallOverhead, Reservation, SMALL_MESSAGE_BYTES};
 use crate::limits::response_budget::Share;
 
 /// Maximum bytes of keys and values in a response that is collected in memory.
@@ -239,6 +239,9 @@ impl CallContext {
         request: RangeRequest,
         share: &mut Share,
     ) -> Result<(RangeResponse, Option<RangePager>), EtcdError> {
+        let is_list = !request.range_end.is_empty();
+        let _overhead = is_list.then(|| CallOverhead::of(&self.limiter)).transpose()?;
+
         let mut restarts = 0..MAX_RESTARTS;
         loop {
             share.rewind(0);
@@ -261,6 +264,7 @@ impl CallContext {
             return Ok((self.range(request, share).await?, None));
         }
 
+        let _probe = self.limiter.begin_probe(share).await;
         let mut permit = self.limiter.begin_list().await;
         let (mut buffered, mut pager) = self.first_page(request, share).await?;
         for _ in 1..BUFFERED_PAGES.get() {
@@ -375,6 +379,7 @@ impl CallContext {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
 
+        let _overhead = CallOverhead::of(&self.limiter)?;
         let mut share = Share::new(&self.limiter);
         let (first, pager) = loop {
             match self.begin_stream(request.clone(), &mut share).await {
@@ -397,6 +402,7 @@ impl CallContext {
         request: RangeRequest,
         share: &mut Share,
     ) -> Result<(RangeResponse, RangePager), EtcdError> {
+        let _probe = self.limiter.begin_probe(share).await;
         let mut cursor = self.cursor(request).await?;
         if is_key_order(cursor.request()) {
             cursor.cut_for_stream();

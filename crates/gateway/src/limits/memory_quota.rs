@@ -24,9 +24,11 @@ use crate::error::EtcdError;
 /// The fixed amount of memory that is charged for each request and each watch. This amount also
 /// covers small messages, so a message up to this size causes no further charge.
 pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
-/// The memory that an RPC needs until it responds, in addition to `SMALL_MESSAGE_BYTES`. A waiting
-/// put takes about 5 kB in total, and a waiting list about 11 kB.
-const CALL_OVERHEAD_BYTES: usize = 7 << 10;
+/// The size of a [`CallOverhead`]. With `SMALL_MESSAGE_BYTES`, one covers a waiting put or get, and
+/// two cover a waiting list.
+const CALL_OVERHEAD_BYTES: usize = 3_500;
+/// Like `ASSURED_BYTES`, for the overhead of a tenant's RPCs.
+const ASSURED_OVERHEAD_BYTES: usize = 512 << 10;
 /// The unit in which a tenant's memory is added to the [`QuotaTotal`]. It is so large that small
 /// requests rarely touch the total, which all threads share.
 const STEP_BYTES: usize = 256 << 10;
@@ -55,6 +57,18 @@ impl QuotaTotal {
     /// Records a change of one tenant's memory. Returns false if it has grown beyond the limit.
     #[inline]
     fn record(&self, before: usize, after: usize) -> bool {
+        self.record_within(self.max_steps / 2, before, after) || after <= ASSURED_BYTES
+    }
+
+    /// Like `record`, for the overhead of a tenant's RPCs. It may use only half of the reserve,
+    /// because the RPCs also need memory for their responses.
+    #[inline]
+    fn record_overhead(&self, before: usize, after: usize) -> bool {
+        self.record_within(self.max_steps / 4, before, after) || after <= ASSURED_OVERHEAD_BYTES
+    }
+
+    #[inline]
+    fn record_within(&self, reserve_steps: usize, before: usize, after: usize) -> bool {
         let change = (after / STEP_BYTES).cast_signed() - (before / STEP_BYTES).cast_signed();
         if change == 0 {
             return true;
@@ -62,8 +76,8 @@ impl QuotaTotal {
 
         let steps = self.steps.fetch_add(change, Relaxed) + change;
         let is_modest = after / STEP_BYTES <= self.max_steps / 4;
-        let reserve_steps = if is_modest { self.max_steps / 2 } else { 0 };
-        steps <= (self.max_steps + reserve_steps).cast_signed() || after <= ASSURED_BYTES
+        let reserve_steps = if is_modest { reserve_steps } else { 0 };
+        steps <= (self.max_steps + reserve_steps).cast_signed()
     }
 }
 
@@ -76,6 +90,11 @@ impl QuotaTotal {
 pub(crate) struct CallOverhead(Option<Arc<CallerLimiter>>);
 
 impl CallOverhead {
+    pub(crate) fn of(limiter: &Arc<CallerLimiter>) -> Result<CallOverhead, EtcdError> {
+        let mut overhead = CallOverhead::default();
+        overhead.charge_to(limiter).map(|()| overhead)
+    }
+
     /// Attributes the overhead to this tenant, instead of any earlier one. Fails if memory is
     /// scarce and the tenant has many RPCs already.
     pub(crate) fn charge_to(&mut self, limiter: &Arc<CallerLimiter>) -> Result<(), EtcdError> {
@@ -85,7 +104,7 @@ impl CallOverhead {
 
         *self = CallOverhead(Some(Arc::clone(limiter)));
         let before = limiter.overhead_bytes.fetch_add(CALL_OVERHEAD_BYTES, Relaxed);
-        let fits = limiter.shared.quota_total.record(before, before + CALL_OVERHEAD_BYTES);
+        let fits = limiter.shared.quota_total.record_overhead(before, before + CALL_OVERHEAD_BYTES);
         if fits { Ok(()) } else { Err(EtcdError::Busy) }
     }
 }
@@ -94,7 +113,7 @@ impl Drop for CallOverhead {
     fn drop(&mut self) {
         if let Some(limiter) = &self.0 {
             let before = limiter.overhead_bytes.fetch_sub(CALL_OVERHEAD_BYTES, Relaxed);
-            limiter.shared.quota_total.record(before, before - CALL_OVERHEAD_BYTES);
+            limiter.shared.quota_total.record_overhead(before, before - CALL_OVERHEAD_BYTES);
         }
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::CallerLimiter;
@@ -327,6 +327,25 @@ impl Share {
     }
 }
 
+impl CallerLimiter {
+    /// Waits until the tenant may begin a *probe*: a list's first read, which shows how much memory
+    /// the list needs. A list whose `share` has been granted needs no permit.
+    ///
+    /// A learner refuses the reads for whose replies it has no memory, and they are retried. The
+    /// retries of thousands of probes would crowd out the lists whose turn it is.
+    pub(crate) async fn begin_probe(&self, share: &Share) -> Option<SemaphorePermit<'_>> {
+        if share.holding.bytes > 0 {
+            return None;
+        }
+
+        tokio::select! {
+            biased;
+            own = self.probes.acquire() => own.ok(),
+            shared = self.shared.probes.acquire() => shared.ok(),
+        }
+    }
+}
+
 impl Drop for Share {
     fn drop(&mut self) {
         self.release();
@@ -343,6 +362,7 @@ mod tests {
     use futures::future::join_all;
     use synod_protocol::random::Random;
     use synod_protocol::tuning::Tuning;
+    use tokio::task::unconstrained;
 
     use super::*;
     use crate::limits::ledger::size_class;
@@ -382,6 +402,20 @@ mod tests {
 
         drop(held);
         assert_eq!(fill(&callers[3], MIB).len(), 31);
+    }
+
+    #[tokio::test]
+    async fn a8_probes_hold_up_neither_another_tenant_nor_a_list_whose_turn_it_is() {
+        fn probes(caller: &Arc<CallerLimiter>) -> Vec<Option<SemaphorePermit<'_>>> {
+            let share = Share::new(caller);
+            (0..1_000).map_while(|_| unconstrained(caller.begin_probe(&share)).now_or_never()).collect()
+        }
+        let [greedy, modest] = callers(256 << 20);
+        let held = probes(&greedy);
+        assert_eq!([held.len(), probes(&modest).len()], [528, 16], "A8");
+
+        let granted = take(&greedy, MIB).await.unwrap();
+        assert!(greedy.begin_probe(&granted).now_or_never().is_some(), "A8: a granted list waits");
     }
 
     #[tokio::test]

@@ -332,6 +332,7 @@ impl Connection {
             Err(response) => return *response,
         };
         let method = json_method.unwrap_or(request.uri().path().trim_start_matches('/'));
+        let is_lasting = router::is_lasting(method);
         let is_watch = method == "etcdserverpb.Watch/Watch";
         // Large responses may be split into slices below, to track how fast the client reads. JSON
         // streams must not be split, because their clients expect each message in one HTTP chunk.
@@ -387,6 +388,9 @@ impl Connection {
                 Requester::new(self.peer.address(), recorder.method(), Arc::<CallContext>::clone(&ctx));
             Arc::make_mut(&mut ctx).requester = Some(requester);
         }
+
+        // The router's charge for a long-lived RPC includes its overhead.
+        let _overhead = (!is_lasting).then_some(overhead);
 
         let version = request.version();
         let limiter = Arc::clone(&ctx.limiter);

@@ -62,8 +62,7 @@ async fn respond(
 ) -> Result<Response<Body>, Status> {
     let needs_leader = ctx.needs_leader(request.headers())?;
     let max_bytes = max_message_bytes(ctx.value_limit());
-    let is_lasting =
-        is_one_of(request.uri(), &["/Watch", "/LeaseKeepAlive", "/Observe", "/Lock", "/Campaign"]);
+    let is_lasting = is_lasting(request.uri().path());
     let reservation =
         ctx.limiter.reserve(if is_lasting { lasting_call_bytes(&request) } else { SMALL_MESSAGE_BYTES })?;
 
@@ -83,6 +82,11 @@ async fn respond(
         return Ok(reservation.attach_to_response(response));
     }
     Ok(reservation.attach_to_first_frame(response))
+}
+
+/// Whether the gRPC method at `path` is a long-lived RPC.
+pub(super) fn is_lasting(path: &str) -> bool {
+    ["/Watch", "/LeaseKeepAlive", "/Observe", "/Lock", "/Campaign"].iter().any(|call| path.ends_with(call))
 }
 
 /// The memory of a long-lived RPC, which covers its tasks and its headers.

@@ -101,7 +101,7 @@ fn i14_waiting_calls_are_refused_only_if_memory_is_scarce() {
             let gateway = Gateway::launch(&daemons, &[], Some(memory_bytes)).await;
             let connection = Connection::open(gateway.address()).await;
             let mut unfinished = Vec::new();
-            for _ in 0..2_500 {
+            for _ in 0..3_500 {
                 unfinished.push(connection.call("/etcdserverpb.KV/Put", &[]).await);
             }
             sleep(Duration::from_secs(1)).await;
