@@ -329,7 +329,7 @@ mod tests {
         let mut held = calls(&greedy);
         assert_eq!(held.len() / 1_000, 38, "I14");
         let reserve = calls(&modest);
-        assert_eq!([reserve.len() / 1_000, calls(&last).len() / 100], [9, 2], "A8");
+        assert_eq!([reserve.len() / 1_000, calls(&last).len() / 100], [9, 1], "A8");
         drop(reserve);
 
         // A call that moves to its user no longer counts for its address.

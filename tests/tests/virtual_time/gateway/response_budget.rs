@@ -96,12 +96,12 @@ fn a_list_that_has_to_wait_fetches_only_one_reply_twice() {
 fn i14_waiting_calls_are_refused_only_if_memory_is_scarce() {
     for_seeds(async || {
         let daemons =
-            Daemons::prepare("waiting-calls", (1, 1, 1), "[tuning]\nheld_bytes = 8000000\n").serving().await;
+            Daemons::prepare("waiting-calls", (1, 1, 1), "[tuning]\nheld_bytes = 12000000\n").serving().await;
         for (memory_bytes, is_refused) in [(32 << 20, true), (1 << 30, false)] {
             let gateway = Gateway::launch(&daemons, &[], Some(memory_bytes)).await;
             let connection = Connection::open(gateway.address()).await;
             let mut unfinished = Vec::new();
-            for _ in 0..3_500 {
+            for _ in 0..5_000 {
                 unfinished.push(connection.call("/etcdserverpb.KV/Put", &[]).await);
             }
             sleep(Duration::from_secs(1)).await;
