@@ -93,8 +93,10 @@ pub(crate) struct CallerLimiter {
     /// Limits the bytes of lists (range reads) that the tenant is fetching at once. One permit is
     /// one byte.
     list_window: Semaphore,
-    /// The tenant's own permits for [probes](CallerLimiter::begin_probe).
+    /// The tenant's own permits for [probes](CallerLimiter::begin_probe). Serializable lists have
+    /// separate ones, because linearizable lists keep theirs while they wait for a quorum.
     probes: Semaphore,
+    serializable_probes: Semaphore,
     /// The estimated size of the tenant's next list.
     list_bytes: AtomicUsize,
     /// The memory that currently counts against the tenant's quota.
@@ -165,6 +167,7 @@ impl Limiters {
             scans: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_SCAN).clamp(2, 1 << 20)),
             sorts: Semaphore::new(1),
             probes: Semaphore::new(OWN_PROBES),
+            serializable_probes: Semaphore::new(OWN_PROBES),
             writes: Semaphore::new(self.tenant_write_bytes),
             jobs: Semaphore::new(2).into(),
             password_checks: Semaphore::new(2),

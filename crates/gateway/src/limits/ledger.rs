@@ -6,7 +6,8 @@
 //! Each account's waiting responses form a FIFO queue, and the accounts take turns in round-robin
 //! order. If the next response doesn't fit, freed memory is saved for it, so it can't starve. Later
 //! responses may *overtake* it only with a spare part of the budget that even the largest response
-//! doesn't need. This is backfilling, as in the EASY scheduler (Lifka, 1995).
+//! doesn't need. This is backfilling, as in the EASY scheduler (Lifka, 1995). The tenants that hold
+//! the least memory get the spare part first.
 //!
 //! Each account must leave memory free in proportion to the memory that it holds, so that others
 //! find some at once (rule A8). These are the dynamic thresholds of Choudhury and Hahne (1998).
@@ -102,6 +103,8 @@ pub(super) struct Ledger {
     turns: VecDeque<AccountId>,
     /// Whether a response waits for the budget itself, and not only for its account's allowance.
     is_blocked: bool,
+    /// A tenant that holds more than this must leave the spare part to a waiting tenant.
+    max_overtaker_bytes: Option<usize>,
     last_ticket: u64,
 }
 
@@ -127,9 +130,7 @@ impl Ledger {
     /// Whether three quarters of the budget are free and aren't being saved for a waiting response,
     /// and the tenant holds less than `max_bytes`.
     pub(super) fn has_plenty(&self, tenant: u64, max_bytes: usize) -> bool {
-        !self.is_blocked
-            && self.used_bytes <= self.total_bytes / 4
-            && self.accounts_of(tenant).map(|own| own.bytes).sum::<usize>() < max_bytes
+        !self.is_blocked && self.used_bytes <= self.total_bytes / 4 && self.tenant_bytes(tenant) < max_bytes
     }
 
     /// Raises `held` to the claim, if that is possible without waiting. `has_turn` says that the
@@ -228,11 +229,11 @@ impl Ledger {
     fn serve_waiters(&mut self) {
         let nothing = Holding::default();
         self.is_blocked = false;
+        self.max_overtaker_bytes = self.least_bytes_after_overtaking();
 
         let mut index = 0;
         while let Some(&account) = self.turns.get(index) {
-            let first = self.accounts.get(&account).and_then(|own| own.waiting.first_key_value());
-            let claim = first.expect("A8: an account that has a turn has a waiting response").1.claim;
+            let claim = self.first_claim(account);
 
             // An account at its own limit keeps its place, but holds up no other account.
             if !self.is_allowed(claim, nothing) {
@@ -256,7 +257,28 @@ impl Ledger {
             if !waiting.is_empty() {
                 self.turns.push_back(account);
             }
+            self.max_overtaker_bytes = self.least_bytes_after_overtaking();
         }
+    }
+
+    /// The claim of the first waiting response of an account in `turns`.
+    fn first_claim(&self, account: AccountId) -> Claim {
+        let first = self.accounts.get(&account).and_then(|own| own.waiting.first_key_value());
+        first.expect("A8: an account that has a turn has a waiting response").1.claim
+    }
+
+    /// The least memory that any waiting tenant would hold if it were served from the spare part.
+    fn least_bytes_after_overtaking(&self) -> Option<usize> {
+        let claims = self.turns.iter().map(|account| self.first_claim(*account));
+        claims
+            .filter(|claim| self.with_margin(claim.bytes) <= self.max_spare_bytes())
+            .filter(|claim| self.is_allowed(*claim, Holding::default()))
+            .map(|claim| self.tenant_bytes(claim.tenant) + claim.bytes)
+            .min()
+    }
+
+    fn tenant_bytes(&self, tenant: u64) -> usize {
+        self.accounts_of(tenant).map(|own| own.bytes).sum()
     }
 
     fn overtake(&mut self, claim: Claim, held: Holding) -> Holding {
@@ -293,7 +315,12 @@ impl Ledger {
     }
 
     fn has_spare(&self, claim: Claim, held: Holding) -> bool {
-        self.spare_bytes + self.with_margin(claim.bytes - held.bytes) <= self.total_bytes / 11 * 2
+        self.spare_bytes + self.with_margin(claim.bytes - held.bytes) <= self.max_spare_bytes()
+            && self.max_overtaker_bytes.is_none_or(|max_bytes| self.tenant_bytes(claim.tenant) <= max_bytes)
+    }
+
+    fn max_spare_bytes(&self) -> usize {
+        self.total_bytes / 11 * 2
     }
 
     /// Adds the *margin*, which a response leaves free for smaller responses.

@@ -333,14 +333,19 @@ impl CallerLimiter {
     ///
     /// A learner refuses the reads for whose replies it has no memory, and they are retried. The
     /// retries of thousands of probes would crowd out the lists whose turn it is.
-    pub(crate) async fn begin_probe(&self, share: &Share) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn begin_probe(
+        &self,
+        share: &Share,
+        is_serializable: bool,
+    ) -> Option<SemaphorePermit<'_>> {
         if share.holding.bytes > 0 {
             return None;
         }
 
+        let own = if is_serializable { &self.serializable_probes } else { &self.probes };
         tokio::select! {
             biased;
-            own = self.probes.acquire() => own.ok(),
+            own = own.acquire() => own.ok(),
             shared = self.shared.probes.acquire() => shared.ok(),
         }
     }
@@ -408,14 +413,38 @@ mod tests {
     async fn a8_probes_hold_up_neither_another_tenant_nor_a_list_whose_turn_it_is() {
         fn probes(caller: &Arc<CallerLimiter>) -> Vec<Option<SemaphorePermit<'_>>> {
             let share = Share::new(caller);
-            (0..1_000).map_while(|_| unconstrained(caller.begin_probe(&share)).now_or_never()).collect()
+            (0..1_000)
+                .map_while(|_| unconstrained(caller.begin_probe(&share, false)).now_or_never())
+                .collect()
         }
         let [greedy, modest] = callers(256 << 20);
         let held = probes(&greedy);
         assert_eq!([held.len(), probes(&modest).len()], [528, 16], "A8");
 
+        let serializable = greedy.begin_probe(&Share::new(&greedy), true).now_or_never();
+        assert!(serializable.is_some(), "a serializable list waits for the others' quorum");
+
         let granted = take(&greedy, MIB).await.unwrap();
-        assert!(greedy.begin_probe(&granted).now_or_never().is_some(), "A8: a granted list waits");
+        assert!(greedy.begin_probe(&granted, false).now_or_never().is_some(), "A8: a granted list waits");
+    }
+
+    #[tokio::test]
+    async fn a8_a_tenant_with_slow_lists_leaves_the_spare_part_to_another_tenant() {
+        let [greedy, other] = callers(256 << 20);
+        let _slow = fill(&greedy, 4 * MIB);
+        let mut blocked = pin!(take(&greedy, 4 * MIB));
+        assert!(blocked.as_mut().now_or_never().is_none());
+        let mut quick = fill(&greedy, MIB / 2);
+
+        // The greedy tenant replaces each quick response that ends, if it may.
+        let mut waiting = pin!(take(&other, 4 * MIB));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        let mut replacements = Vec::new();
+        while quick.pop().is_some() {
+            replacements.extend(fill(&greedy, MIB / 2));
+        }
+        assert!(matches!(waiting.now_or_never(), Some(Ok(_))), "A8: the list waits for slow readers");
+        assert!(!fill(&greedy, MIB / 2).is_empty(), "the greedy tenant's gets stay blocked");
     }
 
     #[tokio::test]
