@@ -43,7 +43,7 @@ const QUOTA_BYTES_PER_SCAN: usize = 8 << 20;
 /// passes, and of jobs on blocking threads. Each limit is the process's memory limit divided by
 /// this size, but at least two. For example, 1 GiB allows 8 of each.
 const MEMORY_BYTES_PER_JOB: u64 = 128 << 20;
-/// The number of [probes](CallerLimiter::begin_probe) that a tenant can always run at once.
+/// The number of [probes](response_budget::begin_probe) that a tenant can always run at once.
 const OWN_PROBES: usize = 16;
 /// The number of further probes, which all tenants share.
 const SHARED_PROBES: usize = 512;
@@ -68,7 +68,7 @@ pub(crate) struct Limiters {
     quota_bytes: usize,
     quota_total: QuotaTotal,
     responses: ResponseBudget,
-    /// The shared permits for [probes](CallerLimiter::begin_probe).
+    /// The shared permits for [probes](response_budget::begin_probe).
     probes: Semaphore,
     /// Permits for scans, shared by all tenants.
     scans: Semaphore,
@@ -93,8 +93,8 @@ pub(crate) struct CallerLimiter {
     /// Limits the bytes of lists (range reads) that the tenant is fetching at once. One permit is
     /// one byte.
     list_window: Semaphore,
-    /// The tenant's own permits for [probes](CallerLimiter::begin_probe). Serializable lists have
-    /// separate ones, because linearizable lists keep theirs while they wait for a quorum.
+    /// The tenant's own permits for [probes](response_budget::begin_probe). Serializable lists
+    /// have separate ones, because linearizable lists keep theirs while they wait for a quorum.
     probes: Semaphore,
     serializable_probes: Semaphore,
     /// The estimated size of the tenant's next list.

@@ -26,7 +26,7 @@ use crate::kv::range_options::{
 };
 use crate::kv::sorted_range::SortedPager;
 use crate::limits::memory_quota::{CallOverhead, Reservation, SMALL_MESSAGE_BYTES};
-use crate::limits::response_budget::Share;
+use crate::limits::response_budget::{Share, begin_probe};
 
 /// Maximum bytes of keys and values in a response that is collected in memory.
 const MAX_BYTES: usize = 512 << 20;
@@ -264,7 +264,7 @@ impl CallContext {
             return Ok((self.range(request, share).await?, None));
         }
 
-        let _probe = self.limiter.begin_probe(share, request.serializable).await;
+        let _probe = begin_probe(&self.limiter, share, request.serializable).await;
         let mut permit = self.limiter.begin_list().await;
         let (mut buffered, mut pager) = self.first_page(request, share).await?;
         for _ in 1..BUFFERED_PAGES.get() {
@@ -402,7 +402,7 @@ impl CallContext {
         request: RangeRequest,
         share: &mut Share,
     ) -> Result<(RangeResponse, RangePager), EtcdError> {
-        let _probe = self.limiter.begin_probe(share, request.serializable).await;
+        let _probe = begin_probe(&self.limiter, share, request.serializable).await;
         let mut cursor = self.cursor(request).await?;
         if is_key_order(cursor.request()) {
             cursor.cut_for_stream();

@@ -327,27 +327,25 @@ impl Share {
     }
 }
 
-impl CallerLimiter {
-    /// Waits until the tenant may begin a *probe*: a list's first read, which shows how much memory
-    /// the list needs. A list whose `share` has been granted needs no permit.
-    ///
-    /// A learner refuses the reads for whose replies it has no memory, and they are retried. The
-    /// retries of thousands of probes would crowd out the lists whose turn it is.
-    pub(crate) async fn begin_probe(
-        &self,
-        share: &Share,
-        is_serializable: bool,
-    ) -> Option<SemaphorePermit<'_>> {
-        if share.holding.bytes > 0 {
-            return None;
-        }
+/// Waits until a tenant may begin a *probe*: a list's first read, which shows how much memory
+/// the list needs. A list whose `share` has been granted needs no permit.
+///
+/// A learner refuses the reads for whose replies it has no memory, and they are retried. The
+/// retries of thousands of probes would crowd out the lists whose turn it is.
+pub(crate) async fn begin_probe<'a>(
+    limiter: &'a CallerLimiter,
+    share: &Share,
+    is_serializable: bool,
+) -> Option<SemaphorePermit<'a>> {
+    if share.holding.bytes > 0 {
+        return None;
+    }
 
-        let own = if is_serializable { &self.serializable_probes } else { &self.probes };
-        tokio::select! {
-            biased;
-            own = own.acquire() => own.ok(),
-            shared = self.shared.probes.acquire() => shared.ok(),
-        }
+    let own = if is_serializable { &limiter.serializable_probes } else { &limiter.probes };
+    tokio::select! {
+        biased;
+        own = own.acquire() => own.ok(),
+        shared = limiter.shared.probes.acquire() => shared.ok(),
     }
 }
 
@@ -414,18 +412,18 @@ mod tests {
         fn probes(caller: &Arc<CallerLimiter>) -> Vec<Option<SemaphorePermit<'_>>> {
             let share = Share::new(caller);
             (0..1_000)
-                .map_while(|_| unconstrained(caller.begin_probe(&share, false)).now_or_never())
+                .map_while(|_| unconstrained(begin_probe(caller, &share, false)).now_or_never())
                 .collect()
         }
         let [greedy, modest] = callers(256 << 20);
         let held = probes(&greedy);
         assert_eq!([held.len(), probes(&modest).len()], [528, 16], "A8");
 
-        let serializable = greedy.begin_probe(&Share::new(&greedy), true).now_or_never();
+        let serializable = begin_probe(&greedy, &Share::new(&greedy), true).now_or_never();
         assert!(serializable.is_some(), "a serializable list waits for the others' quorum");
 
         let granted = take(&greedy, MIB).await.unwrap();
-        assert!(greedy.begin_probe(&granted, false).now_or_never().is_some(), "A8: a granted list waits");
+        assert!(begin_probe(&greedy, &granted, false).now_or_never().is_some(), "A8: a granted list waits");
     }
 
     #[tokio::test]
