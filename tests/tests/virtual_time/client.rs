@@ -140,6 +140,33 @@ fn waiters_get_a_lock_one_by_one_in_the_order_of_arrival() {
     });
 }
 
+#[test]
+fn tickets_of_one_transaction_are_served_in_the_order_of_their_keys() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("tied-tickets", (1, 1, 1)).await;
+        let client = daemons.client();
+        let queue = client.wait_queue("job");
+        let mut leases = Vec::new();
+        let mut txn = Txn::new();
+        for _ in 0..8 {
+            let lease = client.grant(DEADLINE * 10).await.unwrap();
+            txn = txn.then(Action::Put { key: queue.key(lease), value: "".into(), lease: Some(lease) });
+            leases.push(lease);
+        }
+        client.txn(txn).await.unwrap();
+
+        leases.sort_by_key(|lease| queue.key(*lease));
+        for (index, first) in leases.iter().enumerate() {
+            assert_eq!(queue.leader().await.unwrap().0.unwrap().key, queue.key(*first));
+            for lease in &leases[index..] {
+                let is_first = queue.enter(*lease, "").await.unwrap().is_first().await.unwrap();
+                assert_eq!(is_first, lease == first, "not exactly the first ticket holds the lock");
+            }
+            client.revoke(*first).await.unwrap();
+        }
+    });
+}
+
 /// A transaction can lose once before it queues, and once to an attempt that was under way.
 #[test]
 fn no_transaction_starves_among_those_of_its_client_on_one_key() {

@@ -77,6 +77,14 @@ pub struct Ticket {
     pub made: Revision,
 }
 
+/// Where a ticket stands in its queue.
+struct Position {
+    /// The ticket directly before it, or `None` if it is the first.
+    predecessor: Option<KeyValue>,
+    /// The revision at which the queue was read.
+    revision: Revision,
+}
+
 /// A held lock or leadership: the first ticket of a queue, with a dedicated lease. Dropping the
 /// holder revokes the lease.
 #[derive(Debug)]
@@ -139,24 +147,28 @@ impl WaitQueue {
         key.strip_prefix(&self.prefix[..]).is_some_and(|suffix| is_ticket(suffix, record))
     }
 
-    /// Reads `list`, which must cover this queue's keys. Returns the tickets in queue order, and
-    /// the list's revision.
-    async fn tickets(&self, mut list: List) -> Result<(Vec<KeyValue>, Revision), CallError> {
-        let mut tickets = Vec::new();
+    /// Returns the next ticket from `list`, which must cover this queue's keys. A list is in the
+    /// order of the keys, not of the queue.
+    async fn next_ticket(&self, list: &mut List) -> Result<Option<KeyValue>, CallError> {
         while let Some(found) = list.next().await? {
             if self.is_ticket(&found.key, &found.record) {
-                tickets.push(found);
+                return Ok(Some(found));
             }
         }
-        tickets.sort_by_key(|found| found.record.stamp.created);
-        Ok((tickets, list.revision().unwrap_or(Revision::ZERO)))
+        Ok(None)
     }
 
     /// Returns the first ticket in the queue, if there is one, and the revision at which it was
     /// read. This is cancel-safe.
     pub async fn leader(&self) -> Result<(Option<KeyValue>, Revision), CallError> {
-        let (tickets, revision) = self.tickets(self.client.list(self.keys())).await?;
-        Ok((tickets.into_iter().next(), revision))
+        let mut list = self.client.list(self.keys());
+        let mut first: Option<KeyValue> = None;
+        while let Some(found) = self.next_ticket(&mut list).await? {
+            if first.as_ref().is_none_or(|first| rank(&found) < rank(first)) {
+                first = Some(found);
+            }
+        }
+        Ok((first, list.revision().unwrap_or(Revision::ZERO)))
     }
 
     /// Watches the keys of this queue after a revision.
@@ -409,6 +421,11 @@ async fn create(
     Ok(client.txn(absent.then(Action::Put { key, value, lease: Some(lease) })).await?.value.revision)
 }
 
+/// The order of tickets in a queue. The key decides between tickets that one transaction created.
+fn rank(ticket: &KeyValue) -> (Revision, &Bytes) {
+    (ticket.record.stamp.created, &ticket.key)
+}
+
 /// Whether a key with this suffix after `NAME/` is a ticket.
 fn is_ticket(suffix: &[u8], record: &Record) -> bool {
     let Ok(suffix) = str::from_utf8(suffix) else { return false };
@@ -484,10 +501,9 @@ impl Ticket {
     /// Whether this ticket is the first in the queue at this moment. This is cancel-safe.
     pub async fn is_first(&self) -> Result<bool, CallError> {
         loop {
-            let (tickets, revision) = self.list_queue().await?;
-            if self.position(&tickets) != Some(0) {
+            let Some(Position { predecessor: None, revision }) = self.position().await? else {
                 return Ok(false);
-            }
+            };
             if self.claim(None, revision).await?.is_some() {
                 return Ok(true);
             }
@@ -540,12 +556,25 @@ impl Ticket {
         self.cluster_generation == self.queue.client.cluster_generation()
     }
 
-    fn position(&self, tickets: &[KeyValue]) -> Option<usize> {
-        tickets.iter().position(|found| found.key == self.key && self.matches(&found.record))
-    }
+    /// Reads the queue, and returns this ticket's position, or `None` if the ticket is gone.
+    ///
+    /// Only the predecessor is kept. A gateway runs this for thousands of waiters at once, so a
+    /// copy of the queue for each would exhaust its memory (I14).
+    async fn position(&self) -> Result<Option<Position>, CallError> {
+        let mut list = self.queue.client.list(self.queue.keys()).keys_only();
+        let mut is_queued = false;
+        let mut predecessor: Option<KeyValue> = None;
+        while let Some(found) = self.queue.next_ticket(&mut list).await? {
+            let is_earlier = rank(&found) < (self.made, &self.key);
+            if found.key == self.key {
+                is_queued = self.matches(&found.record);
+            } else if is_earlier && predecessor.as_ref().is_none_or(|other| rank(other) < rank(&found)) {
+                predecessor = Some(found);
+            }
+        }
 
-    async fn list_queue(&self) -> Result<(Vec<KeyValue>, Revision), CallError> {
-        self.queue.tickets(self.queue.client.list(self.queue.keys()).keys_only()).await
+        let revision = list.revision().unwrap_or(Revision::ZERO);
+        Ok(is_queued.then_some(Position { predecessor, revision }))
     }
 
     /// Waits until this ticket is first, and then calls `check`. If the check fails, returns its
@@ -583,9 +612,8 @@ impl Ticket {
     /// If this ticket is first, returns the revision at which the queue was read. Otherwise waits
     /// until this ticket or its predecessor is gone, and returns `None`.
     async fn wait_once(&self) -> Result<Option<Revision>, RecipeError> {
-        let (tickets, revision) = self.list_queue().await?;
-        let position = self.position(&tickets).ok_or(RecipeError::Lost)?;
-        let Some(predecessor) = tickets.into_iter().take(position).next_back() else {
+        let Position { predecessor, revision } = self.position().await?.ok_or(RecipeError::Lost)?;
+        let Some(predecessor) = predecessor else {
             return Ok(Some(revision));
         };
         tokio::select! {

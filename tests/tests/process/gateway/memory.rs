@@ -5,7 +5,9 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
+use futures::future::join_all;
 use prost::Message;
+use rustix::process::Signal;
 use serde_json::json;
 use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use synod_gateway::api::etcdserverpb::{
@@ -14,7 +16,7 @@ use synod_gateway::api::etcdserverpb::{
 use synod_gateway::api::v3electionpb::LeaderRequest;
 use synod_gateway::api::v3lockpb::LockRequest;
 use synod_supervisor::resource_usage::ResourceUsage;
-use synod_tests::Daemons;
+use synod_tests::{Daemons, signal};
 
 use super::program::Gateway;
 use crate::backups::client;
@@ -199,6 +201,33 @@ async fn i14_many_small_calls_of_each_kind_stay_within_the_quota() {
         for name in 0..12 {
             gateway.ask("auth/authenticate", json!({"name": name.to_string(), "password": "wrong"})).await;
         }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn i14_the_waiters_of_one_lock_keep_no_copies_of_its_queue() {
+    let daemons = cluster("gateway-long-queue", 32 << 20).await;
+    let client = client(&daemons);
+
+    // With such a long name, a few hundred tickets fill several pages of a list.
+    let name = "n".repeat(4_000);
+    let queue = client.wait_queue(&name);
+    let enter =
+        async |_| queue.enter(client.grant(Duration::from_secs(600)).await.unwrap(), "").await.unwrap();
+    join_all((0..800).map(enter)).await;
+
+    let lock = LockRequest { name: name.into(), lease: 0 };
+    stays_small(&daemons, "waiters", async |gateway| calls(gateway, 100, "/v3lockpb.Lock/Lock", lock).await)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn i14_watch_streams_that_wait_for_the_cluster_stay_within_the_quota() {
+    let daemons = cluster("gateway-waiting-watches", 32 << 20).await;
+    stays_small(&daemons, "waiting watch streams", async |gateway| {
+        daemons.pids().into_values().for_each(|pid| signal(pid, Signal::STOP));
+        calls(gateway, 8_000, "/etcdserverpb.Watch/Watch", watch(0)).await
     })
     .await;
 }

@@ -115,3 +115,21 @@ fn i14_waiting_calls_are_refused_only_if_memory_is_scarce() {
         }
     });
 }
+
+#[test]
+fn a8_long_lived_calls_are_charged_only_once() {
+    for_seeds(async || {
+        let daemons =
+            Daemons::prepare("lasting-calls", (1, 1, 1), "[tuning]\nheld_bytes = 16777216\n").serving().await;
+        let gateway = Gateway::launch(&daemons, &[], Some(32 << 20)).await;
+        let connection = Connection::open(gateway.address()).await;
+        let mut unfinished = Vec::new();
+        for _ in 0..1_700 {
+            unfinished.push(connection.call("/v3lockpb.Lock/Lock", &[]).await);
+        }
+        sleep(Duration::from_secs(1)).await;
+
+        let response = gateway.ask("kv/put", json!({"key": "k", "value": "v".repeat(400_000)})).await;
+        assert!(response["header"].is_object(), "A8: {response}");
+    });
+}
