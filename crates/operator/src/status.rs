@@ -10,6 +10,7 @@ mod facts;
 mod gateways;
 mod health;
 pub(crate) mod hosts;
+mod member_list;
 mod problem;
 mod redial;
 mod scrubs;
@@ -44,6 +45,8 @@ pub(crate) use facts::Background;
 #[doc(hidden)]
 pub use facts::Facts;
 pub use health::Health;
+#[doc(hidden)]
+pub use member_list::quota_of_flags;
 use problem::embedded;
 pub(crate) use problem::join_names;
 #[doc(hidden)]

@@ -244,6 +244,7 @@ async fn apply_agreed_quota(
     let own = roles.home.record.own().number;
     if list.voters().all(|voter| voter.number == own || voter.quota_bytes == Some(bytes)) {
         client.limit_total_bytes(bytes).await?;
+        info!(quota = bytes, "set the storage quota from --quota-backend-bytes");
     }
     Ok(())
 }

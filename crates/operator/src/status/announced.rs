@@ -6,32 +6,18 @@
 //! with `--learner` is healthy if it answers and reports no problem.
 
 use futures::future::join_all;
-use serde::Deserialize;
 use synod_protocol::{AcceptorId, LearnerId, Roster};
 
+use super::member_list::{self, Member};
 use super::problem::embedded;
 use super::query_process;
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
 
-#[derive(Default, Deserialize)]
-struct MemberList {
-    members: Vec<Member>,
-}
-
-#[derive(Deserialize)]
-struct Member {
-    id: u64,
-    number: u16,
-    peer_urls: Vec<String>,
-    is_learner: bool,
-}
-
 /// Returns the name of each unhealthy announced member, with the reason.
 pub(super) async fn troubles(cluster: &ScopedCluster, roster: &Roster) -> Vec<(String, String)> {
-    let list: MemberList =
-        roster.annotation().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-    let announced = list.members.iter().filter(|member| roster.announces(AcceptorId(member.number)));
+    let members = member_list::members(roster);
+    let announced = members.iter().filter(|member| roster.announces(AcceptorId(member.number)));
     join_all(announced.map(|member| trouble(cluster, member))).await.into_iter().flatten().collect()
 }
 

@@ -499,6 +499,20 @@ async fn raise_value_limit(client: &Client, bytes: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// In etcd mode, warns if the members' flags will replace the new quota of `bytes`.
+async fn warn_if_flags_override(cluster: &Cluster, bytes: u64) {
+    // The quota has been set, so a failure to read the roster doesn't fail the command.
+    let Ok(present) = membership::discover(cluster, membership::RPC_TIMEOUT).await else { return };
+
+    if let Some(flag) = status::quota_of_flags(&present.rosters.now).filter(|flag| *flag != bytes) {
+        eprintln!(
+            "warning: this quota lasts only until a member restarts, because all voting members have \
+             --quota-backend-bytes {flag}\n\
+             hint: to keep it, change that flag to {bytes} on all members before you restart any"
+        );
+    }
+}
+
 /// Runs `synod admin limit`: sets the limits that are given, and prints the current limits.
 async fn limit(
     invocation: &Invocation,
@@ -520,6 +534,7 @@ async fn limit(
             );
         }
         done?;
+        warn_if_flags_override(&invocation.cluster, bytes).await;
     }
 
     // The order of these two reads matters. The value limit is read with a quorum read, so

@@ -452,3 +452,17 @@ fn rotation(scene: &Scene) {
         assert_eq!(others.map(|file| scene.read(file) == "kept"), [!rotates, true, true]);
     }
 }
+
+#[test]
+fn a_quota_that_the_flags_will_replace_causes_a_warning() {
+    let Some(scene) = Scene::new("flags-quota-warning", &[]) else { return };
+    let warned = scene.both("--listen-peer-urls http://@1", "--quota-backend-bytes 2500000", |_| {
+        ["2500000", "1GiB"].map(|quota| {
+            let (is_done, said) =
+                scene.run("synod", &format!("--endpoints @1 admin limit --total-bytes {quota}"));
+            assert!(is_done, "{said}");
+            said.contains("--quota-backend-bytes 2500000")
+        })
+    });
+    assert_eq!(warned, [[false, false], [false, true]], "no warning, or a needless one");
+}
