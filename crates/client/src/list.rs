@@ -362,6 +362,10 @@ impl List {
 
     /// Fetches the next page into the empty buffer, and returns how many keys it has.
     async fn fetch_page(&mut self) -> Result<u64, CallError> {
+        // The empty buffer still has room for a whole page, and thousands of lists may be waiting
+        // for their next page at once (I14).
+        self.buffered.shrink_to_fit();
+
         // Learners index only the present keys of a lease, so earlier ones are filtered here.
         let filter = self.lease.filter(|_| self.has_revision);
         let query = match self.lease {

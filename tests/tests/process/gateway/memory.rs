@@ -5,7 +5,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::try_join_all;
 use prost::Message;
 use rustix::process::Signal;
 use serde_json::json;
@@ -210,15 +210,15 @@ async fn i14_the_waiters_of_one_lock_keep_no_copies_of_its_queue() {
     let daemons = cluster("gateway-long-queue", 32 << 20).await;
     let client = client(&daemons);
 
-    // With such a long name, a few hundred tickets fill several pages of a list.
-    let name = "n".repeat(4_000);
-    let queue = client.wait_queue(&name);
-    let enter =
-        async |_| queue.enter(client.grant(Duration::from_secs(600)).await.unwrap(), "").await.unwrap();
-    join_all((0..800).map(enter)).await;
+    // These tickets fill more than one page of a list. A rewritten key with such a name counts as a
+    // ticket even without a lease.
+    let put = |number: u64| client.put(format!("queue/{:x}", (1 << 60) + number), "");
+    for _ in 0..2 {
+        try_join_all((0..10_100).map(put)).await.unwrap();
+    }
 
-    let lock = LockRequest { name: name.into(), lease: 0 };
-    stays_small(&daemons, "waiters", async |gateway| calls(gateway, 100, "/v3lockpb.Lock/Lock", lock).await)
+    let lock = LockRequest { name: "queue".into(), lease: 0 };
+    stays_small(&daemons, "waiters", async |gateway| calls(gateway, 400, "/v3lockpb.Lock/Lock", lock).await)
         .await;
 }
 
