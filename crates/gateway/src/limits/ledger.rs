@@ -24,6 +24,9 @@ const CLASS_BYTES: [usize; 2] = [256 << 10, 2 << 20];
 const MIN_RESPONSES: usize = 4;
 /// A response up to this size may overtake the waiting responses of its own account too.
 const MODEST_BYTES: usize = 64 << 10;
+/// An account that holds less than this may use the spare part, however much its tenant holds in
+/// other accounts. Otherwise, one slow list would stop its tenant's gets and watch events.
+const LIGHT_ACCOUNT_BYTES: usize = 1 << 20;
 
 /// The size of the largest share of a budget. Of the other three elevenths, one is that share's
 /// margin, and two are the spare part.
@@ -315,8 +318,12 @@ impl Ledger {
     }
 
     fn has_spare(&self, claim: Claim, held: Holding) -> bool {
-        self.spare_bytes + self.with_margin(claim.bytes - held.bytes) <= self.max_spare_bytes()
-            && self.max_overtaker_bytes.is_none_or(|max_bytes| self.tenant_bytes(claim.tenant) <= max_bytes)
+        if self.spare_bytes + self.with_margin(claim.bytes - held.bytes) > self.max_spare_bytes() {
+            return false;
+        }
+
+        self.others(claim, held).0 < LIGHT_ACCOUNT_BYTES
+            || self.max_overtaker_bytes.is_none_or(|max_bytes| self.tenant_bytes(claim.tenant) <= max_bytes)
     }
 
     fn max_spare_bytes(&self) -> usize {

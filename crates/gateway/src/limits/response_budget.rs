@@ -474,6 +474,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a8_a_slow_list_does_not_stop_its_tenants_gets_while_other_tenants_wait() {
+        let [tenant, others @ ..] = callers::<13>(256 << 20);
+        let _slow = take(&tenant, 6 * MIB).await.unwrap();
+        let mut lists = Vec::from_iter(others.iter().map(|other| Box::pin(take(other, 3 * MIB))));
+        let served = Vec::from_iter(lists.iter_mut().filter_map(|list| list.now_or_never()));
+        assert!(served.len() < others.len(), "no list waits");
+
+        for bytes in [20_000, 200_000, 500_000] {
+            assert!(take(&tenant, bytes).now_or_never().is_some(), "A8: a get of {bytes} bytes waits");
+        }
+    }
+
+    #[tokio::test]
     async fn a8_a_response_that_outgrows_its_class_makes_room_in_it() {
         let [tenant] = callers(8 << 20);
         let mut held = fill(&tenant, 200_000);
