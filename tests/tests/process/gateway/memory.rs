@@ -213,8 +213,8 @@ async fn i14_the_waiters_of_one_lock_keep_no_copies_of_its_queue() {
     // These tickets fill more than one page of a list. A rewritten key with such a name counts as a
     // ticket even without a lease.
     let put = |number: u64| client.put(format!("queue/{:x}", (1 << 60) + number), "");
-    for _ in 0..2 {
-        try_join_all((0..10_100).map(put)).await.unwrap();
+    for hundred in (0..101).chain(0..101) {
+        try_join_all((100 * hundred..100 * (hundred + 1)).map(put)).await.unwrap();
     }
 
     let lock = LockRequest { name: "queue".into(), lease: 0 };
@@ -225,9 +225,22 @@ async fn i14_the_waiters_of_one_lock_keep_no_copies_of_its_queue() {
 #[tokio::test(flavor = "multi_thread")]
 async fn i14_watch_streams_that_wait_for_the_cluster_stay_within_the_quota() {
     let daemons = cluster("gateway-waiting-watches", 32 << 20).await;
-    stays_small(&daemons, "waiting watch streams", async |gateway| {
-        daemons.pids().into_values().for_each(|pid| signal(pid, Signal::STOP));
-        calls(gateway, 8_000, "/etcdserverpb.Watch/Watch", watch(0)).await
-    })
-    .await;
+    let gateway = Gateway::start(&daemons.file);
+    gateway.ask("kv/range", json!({"key": "warm"})).await;
+
+    // An unused buffer isn't resident, but it counts towards `RLIMIT_DATA`.
+    let allocated_mib = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", gateway.process.id())).unwrap();
+        let size = status.lines().find_map(|line| line.strip_prefix("VmData:")).unwrap();
+        size.trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10
+    };
+    let before = allocated_mib();
+
+    daemons.pids().into_values().for_each(|pid| signal(pid, Signal::STOP));
+    let mut streams = calls(&gateway, 8_000, "/etcdserverpb.Watch/Watch", watch(0)).await;
+    let last = streams.last_mut().unwrap().next::<WatchResponse>().await;
+    assert!(!matches!(last, Ok(Some(_))), "the quota admits all streams");
+
+    let grown = allocated_mib() - before;
+    assert!(grown < 3 * 32, "I14: waiting watch streams take {grown} MiB");
 }
