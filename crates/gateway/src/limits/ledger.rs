@@ -7,7 +7,7 @@
 //! order. If the next response doesn't fit, freed memory is saved for it, so it can't starve. Later
 //! responses may *overtake* it only with a spare part of the budget that even the largest response
 //! doesn't need. This is backfilling, as in the EASY scheduler (Lifka, 1995). The tenants that hold
-//! the least memory get the spare part first.
+//! the least memory get the spare part first, but an account that holds little may always use it.
 //!
 //! Each account must leave memory free in proportion to the memory that it holds, so that others
 //! find some at once (rule A8). These are the dynamic thresholds of Choudhury and Hahne (1998).
@@ -310,15 +310,31 @@ impl Ledger {
         bytes < claim.allowance || (responses < MIN_RESPONSES && bytes < self.quota_bytes)
     }
 
-    /// Whether the claim leaves enough of the budget free: its margin, and a quarter of the
-    /// account's other responses.
+    /// Whether the claim leaves enough of the budget free: its margin, its surcharge, and a quarter
+    /// of the account's other responses.
     fn fits(&self, claim: Claim, held: Holding) -> bool {
         let free_bytes = self.total_bytes.saturating_sub(self.used_bytes - held.bytes);
-        self.with_margin(claim.bytes) + self.others(claim, held).0 / 4 <= free_bytes
+        self.with_margin(claim.bytes) + self.surcharge(claim) + self.others(claim, held).0 / 4 <= free_bytes
+    }
+
+    /// The memory that a claim must leave free because its tenant has larger responses in flight,
+    /// or next in their queue. Without it, the medium responses of busy tenants would take what was
+    /// left for idle tenants.
+    ///
+    /// It is a quarter of those larger responses, but at most four times the claim, so that small
+    /// responses still fit. The last limit lets the largest value fit into the spare part.
+    fn surcharge(&self, claim: Claim) -> usize {
+        let larger = (size_class(claim.bytes) + 1..=CLASS_BYTES.len())
+            .filter_map(|class| self.accounts.get(&AccountId { tenant: claim.tenant, class }));
+        let next_bytes = |own: &Account| own.waiting.values().next().map_or(0, |next| next.claim.bytes);
+        let larger_bytes: usize = larger.map(|own| own.bytes + next_bytes(own)).sum();
+        (larger_bytes / 4).min(4 * claim.bytes).min(self.total_bytes / 11)
     }
 
     fn has_spare(&self, claim: Claim, held: Holding) -> bool {
-        if self.spare_bytes + self.with_margin(claim.bytes - held.bytes) > self.max_spare_bytes() {
+        // The margin is that of the whole claim, because a response may grow in many small steps.
+        let needed_bytes = self.with_margin(claim.bytes) - held.bytes + self.surcharge(claim);
+        if self.spare_bytes + needed_bytes > self.max_spare_bytes() {
             return false;
         }
 

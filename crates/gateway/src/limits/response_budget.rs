@@ -487,6 +487,30 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a8_the_medium_responses_of_busy_tenants_leave_memory_for_an_idle_tenant() {
+        let [idle, busy @ ..] = callers::<7>(256 << 20);
+        let _lists = busy.each_ref().map(|tenant| take(tenant, 5 * MIB).now_or_never().unwrap());
+        let _medium = busy.each_ref().map(|tenant| fill(tenant, MIB / 2));
+        let _small = busy.each_ref().map(|tenant| fill(tenant, 200_000));
+
+        assert!(take(&idle, 700_000).now_or_never().is_some(), "A8: the idle tenant waits");
+        assert!(take(&busy[0], 20_000).now_or_never().is_some(), "A8: a small get waits");
+    }
+
+    #[tokio::test]
+    async fn a8_a_response_that_grows_in_small_steps_leaves_its_margin_in_the_spare_part() {
+        let [slow, large, growing, idle] = callers(256 << 20);
+        let _held = take(&slow, 20 * MIB).await.unwrap();
+        let mut waiting = pin!(take(&large, 29 * MIB));
+        assert!(waiting.as_mut().now_or_never().is_none());
+
+        let mut share = Share::new(&growing);
+        while share.add_result(100_000).is_ok() {}
+        assert!(take(&idle, MIB).now_or_never().is_some(), "A8: the spare part is full");
+        assert!(take(&large, MIB).now_or_never().is_none(), "a waiting tenant takes the rest");
+    }
+
+    #[tokio::test]
     async fn a8_a_response_that_outgrows_its_class_makes_room_in_it() {
         let [tenant] = callers(8 << 20);
         let mut held = fill(&tenant, 200_000);
