@@ -39,6 +39,11 @@ pub(super) fn size_class(bytes: usize) -> usize {
     CLASS_BYTES.partition_point(|bound| *bound < bytes)
 }
 
+/// The bytes that a response of this size adds to [`Ledger::short_bytes`].
+fn short_part(bytes: usize) -> usize {
+    if size_class(bytes) < CLASS_BYTES.len() { bytes } else { 0 }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct AccountId {
     tenant: u64,
@@ -100,6 +105,8 @@ pub(super) struct Ledger {
     used_bytes: usize,
     /// The part of `used_bytes` that responses have taken by overtaking.
     spare_bytes: usize,
+    /// The part of `used_bytes` that responses outside the largest size class hold.
+    short_bytes: usize,
     /// The accounts that hold memory or wait for it.
     accounts: HashMap<AccountId, Account>,
     /// The accounts with waiting responses, in the order of their turns.
@@ -174,6 +181,7 @@ impl Ledger {
     /// Records that a response holds `new_bytes` instead of `old_bytes`.
     fn rebook(&mut self, tenant: u64, old_bytes: usize, new_bytes: usize) {
         self.used_bytes = self.used_bytes - old_bytes + new_bytes;
+        self.short_bytes = self.short_bytes - short_part(old_bytes) + short_part(new_bytes);
         if new_bytes > 0 {
             let own = self.accounts.entry(AccountId::new(tenant, new_bytes)).or_default();
             own.bytes += new_bytes;
@@ -314,26 +322,26 @@ impl Ledger {
     /// of the account's other responses.
     fn fits(&self, claim: Claim, held: Holding) -> bool {
         let free_bytes = self.total_bytes.saturating_sub(self.used_bytes - held.bytes);
-        self.with_margin(claim.bytes) + self.surcharge(claim) + self.others(claim, held).0 / 4 <= free_bytes
+        let left_bytes = self.surcharge(claim, held) + self.others(claim, held).0 / 4;
+        self.with_margin(claim.bytes) + left_bytes <= free_bytes
     }
 
-    /// The memory that a claim must leave free because its tenant has larger responses in flight,
-    /// or next in their queue. Without it, the medium responses of busy tenants would take what was
-    /// left for idle tenants.
+    /// The memory that a claim must leave free because its tenant holds larger responses too.
+    /// Without it, the medium responses of busy tenants would take what was left for idle tenants.
     ///
     /// It is a quarter of those larger responses, but at most four times the claim, so that small
-    /// responses still fit. The last limit lets the largest value fit into the spare part.
-    fn surcharge(&self, claim: Claim) -> usize {
+    /// responses still fit. It is also at most what the other small and medium responses hold, so
+    /// that a busy tenant pays nothing as long as they are few.
+    fn surcharge(&self, claim: Claim, held: Holding) -> usize {
         let larger = (size_class(claim.bytes) + 1..=CLASS_BYTES.len())
             .filter_map(|class| self.accounts.get(&AccountId { tenant: claim.tenant, class }));
-        let next_bytes = |own: &Account| own.waiting.values().next().map_or(0, |next| next.claim.bytes);
-        let larger_bytes: usize = larger.map(|own| own.bytes + next_bytes(own)).sum();
-        (larger_bytes / 4).min(4 * claim.bytes).min(self.total_bytes / 11)
+        let larger_bytes: usize = larger.map(|own| own.bytes).sum();
+        (larger_bytes / 4).min(4 * claim.bytes).min(self.short_bytes - short_part(held.bytes))
     }
 
     fn has_spare(&self, claim: Claim, held: Holding) -> bool {
         // The margin is that of the whole claim, because a response may grow in many small steps.
-        let needed_bytes = self.with_margin(claim.bytes) - held.bytes + self.surcharge(claim);
+        let needed_bytes = self.with_margin(claim.bytes) - held.bytes + self.surcharge(claim, held);
         if self.spare_bytes + needed_bytes > self.max_spare_bytes() {
             return false;
         }

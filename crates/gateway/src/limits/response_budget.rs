@@ -507,7 +507,7 @@ mod tests {
         let mut share = Share::new(&growing);
         while share.add_result(100_000).is_ok() {}
         assert!(take(&idle, MIB).now_or_never().is_some(), "A8: the spare part is full");
-        assert!(take(&large, MIB).now_or_never().is_none(), "a waiting tenant takes the rest");
+        assert!(take(&slow, MIB).now_or_never().is_some(), "A8: a busy tenant's only get waits");
     }
 
     #[tokio::test]
