@@ -204,7 +204,7 @@ impl Examiner {
             status,
             rosters: role.rosters().clone(),
             disk_delay: network.disk_delay(),
-            slow_syncs: network.reported_syncs().clone(),
+            slow_syncs: network.reported_syncs(),
             own_problem,
             is_only_full,
             is_cut_off,

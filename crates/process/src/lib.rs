@@ -150,7 +150,9 @@ impl<R: Role> Process<R> {
         due.into_iter().for_each(|(_, timer)| self.role.on_timer(timer, &mut batch));
         for (deadline, timer) in named {
             let lag_ms = now.saturating_sub(deadline).as_millis() as u64;
-            self.role.on_pace(Pace::new(lag_ms, self.network.shortest_quorum_trip_ms()));
+            let mut pace = Pace::new(lag_ms, self.network.shortest_quorum_trip_ms());
+            pace.sync_ms = self.network.quorum_sync_ms();
+            self.role.on_pace(pace);
             self.role.on_named_timer(timer, &mut batch);
         }
         self.notify_role(&mut batch);

@@ -328,7 +328,7 @@ impl Network {
         self.commands.push_back(HostCommand::Open { connection, node });
         self.send_cluster_version(node);
         self.send_placement(node);
-        if !self.sync_times.own().is_zero() {
+        if !self.sync_times.own_report().is_zero() {
             self.send_sync_time(node);
         }
         self.notifications.push_back(Notification::Link(node, true));
@@ -437,14 +437,10 @@ impl Network {
     fn update_timeouts(&mut self) {
         let mut trips = self.peers.update_round_trips(self.node, self.membership.all());
         // Pongs that have waited for this acceptor's own disk say nothing about the leader.
-        trips.farthest_ms = trips.farthest_ms.saturating_sub(self.sync_times.own().as_millis() as u64);
+        let own_sync = self.sync_times.if_slow(self.sync_times.own_report());
+        trips.farthest_ms = trips.farthest_ms.saturating_sub(own_sync.as_millis() as u64);
 
-        let mut syncs = RoundTrips::default();
-        if self.sync_times.has_reports() {
-            let sync_of = |peer| self.is_connected(peer).then(|| self.sync_times.of(peer));
-            syncs = RoundTrips::of(self.node, self.membership.all(), sync_of);
-        }
-
+        let syncs = self.acceptor_syncs(|sync| self.sync_times.if_slow(sync));
         let times = Timeouts::on_disks(self.file.tuning.election_timeout_ms, trips, syncs);
         if times != self.times {
             trace!(?trips, ?syncs, "adjusted timeouts to new round-trip times");
@@ -466,13 +462,27 @@ impl Network {
     #[doc(hidden)]
     #[inline]
     pub fn slow_sync(&self) -> Duration {
-        self.sync_times.latest()
+        self.sync_times.latest_slow()
     }
 
     /// What a sync takes at each connected acceptor that has reported a slow one.
     #[doc(hidden)]
-    pub fn reported_syncs(&self) -> &BTreeMap<NodeId, Duration> {
-        self.sync_times.reported()
+    pub fn reported_syncs(&self) -> BTreeMap<NodeId, Duration> {
+        self.sync_times.slow_reports()
+    }
+
+    /// How long a sync takes at a quorum of the acceptors, even if that is too short to be slow.
+    pub(crate) fn quorum_sync_ms(&self) -> u64 {
+        self.acceptor_syncs(|sync| sync).quorum_ms
+    }
+
+    /// Summarizes the reports of the connected acceptors, after passing each through `filter`.
+    fn acceptor_syncs(&self, filter: impl Fn(Duration) -> Duration) -> RoundTrips {
+        if !self.sync_times.has_reports() {
+            return RoundTrips::default();
+        }
+        let sync_of = |peer| self.is_connected(peer).then(|| filter(self.sync_times.of(peer)));
+        RoundTrips::of(self.node, self.membership.all(), sync_of)
     }
 
     pub(crate) fn disk_rested_at(&self) -> Duration {
@@ -494,7 +504,7 @@ impl Network {
 
     fn send_sync_time(&mut self, to: NodeId) {
         if !matches!(to, NodeId::Client(_)) {
-            self.controls.push((to, Control::SyncTime(self.sync_times.own().as_millis() as u64)));
+            self.controls.push((to, Control::SyncTime(self.sync_times.own_report().as_millis() as u64)));
         }
     }
 

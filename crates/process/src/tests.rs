@@ -176,6 +176,11 @@ fn i27_a_slow_disk_that_is_reported_before_the_link_opens_counts() {
 
     reply_as(&mut node, 2);
     assert_eq!(node.network.peer_of(connection), Some(A1));
-    let reported = node.network.reported_syncs().get(&A1);
-    assert_eq!(reported, Some(&Duration::from_secs(2)), "I27: the early report is lost");
+    let reported = node.network.reported_syncs().get(&A1).copied();
+    assert_eq!(reported, Some(Duration::from_secs(2)), "I27: the early report is lost");
+
+    // Shorter syncs reach the proposer's pace, but extend no timeout.
+    node.handle_control(now, connection, Control::SyncTime(75), &mut Effects::default());
+    assert_eq!((node.network.quorum_sync_ms(), node.network.disk_delay()), (75, Duration::ZERO), "I27");
+    assert!(node.network.reported_syncs().is_empty());
 }

@@ -192,8 +192,8 @@ pub enum Control {
     /// reads are linearizable. The rosters are included if they are newer than the requester's.
     #[doc(hidden)]
     ReadSlot(u64, Slot, Option<Box<Rosters>>),
-    /// An acceptor reports to proposers and learners how many milliseconds its slow syncs take. It
-    /// sends 0 when its syncs are fast again.
+    /// An acceptor reports to proposers and learners how many milliseconds its syncs take, unless
+    /// they are fast. It sends 0 when its syncs are fast again.
     #[doc(hidden)]
     SyncTime(u64),
     /// The milliseconds that slow disks add to a write. A daemon sends this to a client along with

@@ -90,12 +90,15 @@ pub struct Pace {
     pub lag_ms: u64,
     /// The round-trip time to a quorum of the connected acceptors when nothing is slow.
     pub usual_round_trip_ms: u64,
+    /// How long a sync takes at a quorum of the acceptors, as they have reported it.
+    #[doc(hidden)]
+    pub sync_ms: u64,
 }
 
 impl Pace {
     /// The pace with these measurements.
     pub fn new(lag_ms: u64, usual_round_trip_ms: u64) -> Pace {
-        Pace { lag_ms, usual_round_trip_ms }
+        Pace { lag_ms, usual_round_trip_ms, sync_ms: 0 }
     }
 }
 

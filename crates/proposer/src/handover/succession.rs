@@ -165,8 +165,10 @@ impl Succession {
         // delay until its first sync, although its replies may already be slow. So remember the
         // reported delay for a while, or those replies would count as a network delay.
         self.disk_ticks = self.disk_ticks.saturating_sub(1);
-        if times.disk_delay_ms() >= self.disk_ms || self.disk_ticks == 0 {
-            self.disk_ms = times.disk_delay_ms();
+        // The timeouts ignore short syncs. A ping may wait for two of those as well.
+        let disk_ms = times.disk_delay_ms().max(2 * self.pace.sync_ms);
+        if disk_ms >= self.disk_ms || self.disk_ticks == 0 {
+            self.disk_ms = disk_ms;
             self.disk_ticks = self.disk_ms / times.succession_tick_ms().max(1);
         }
 
@@ -432,6 +434,21 @@ fn i27_slow_disks_explain_slow_pings_until_a_while_after_their_last_report() {
     for delay_ms in [0, 1_500] {
         (0..25).for_each(|_| succession.measure(0, Timeouts::new(250, slow)));
         assert_eq!(succession.fitness(0, 0).delay_ms, delay_ms, "I27");
+    }
+}
+
+/// Found by the simulator, with seed 20271001306.
+#[test]
+fn i27_syncs_that_extend_no_timeout_explain_slow_pings_too() {
+    use synod_protocol::transport::timeouts::RoundTrips;
+
+    for (sync_ms, trip_ms, delay_ms) in [(0, 61, 61), (50, 61, 0), (50, 300, 200)] {
+        let mut pace = Pace::default();
+        pace.sync_ms = sync_ms;
+        let mut succession = Succession::default();
+        succession.on_pace(pace);
+        succession.measure(0, Timeouts::new(250, RoundTrips { quorum_ms: trip_ms, farthest_ms: trip_ms }));
+        assert_eq!(succession.fitness(0, 0).delay_ms, delay_ms, "I27: syncs of {sync_ms} ms");
     }
 }
 
