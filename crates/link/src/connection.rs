@@ -124,6 +124,12 @@ impl Decoder for Framing {
             None => self.take_due_report().then_some(None),
         })
     }
+
+    /// Ignores an incomplete last frame. It isn't malformed, because a peer may close the
+    /// connection at any moment.
+    fn decode_eof(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Self::Item>> {
+        Ok(self.codec.decode(buffer)?.map(Some))
+    }
 }
 
 /// Frames of one connection, in order.
@@ -321,5 +327,14 @@ mod tests {
         assert_eq!(read(&[7, 2, 0, 0, 0, 7]), [Some(3), None], "a backlog of frames is a transfer too");
         assert_eq!(read(&[7]), [Some(2)]);
         assert_eq!(read(&[1, 0, 0, 0, 7]), [Some(1)]);
+    }
+
+    #[test]
+    fn a_connection_that_ends_within_a_frame_is_closed_and_not_malformed() {
+        let codec = LengthDelimitedCodec::builder().little_endian().new_codec();
+        let mut framing = Framing { codec, report_at: None };
+        let mut buffer = BytesMut::from(&[1, 0, 0, 0, 7, 3, 0, 0, 0, 7][..]);
+        assert_eq!(framing.decode_eof(&mut buffer).unwrap(), Some(Some(BytesMut::from(&[7][..]))));
+        assert_eq!(framing.decode_eof(&mut buffer).unwrap(), None);
     }
 }
