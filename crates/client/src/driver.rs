@@ -46,6 +46,10 @@ use slow_writes::SlowWrites;
 
 /// The most events that may wait for the driver.
 const MAX_QUEUED_EVENTS: Cap<usize> = Cap::size(1_024, 1..=4);
+/// How long a send queue may exceed its limit before its connection is closed. A burst of reads can
+/// exceed the limit at once. Without this time, the client would resend that burst on each new
+/// connection, and never get a reply.
+const OVERFULL_GRACE: Duration = Duration::from_secs(1);
 /// How long the driver tries to end the session in the cluster after all handles were dropped.
 pub(crate) const IMPLICIT_CLOSE_DEADLINE: Duration = Duration::from_secs(1);
 
@@ -60,6 +64,8 @@ struct Connection {
     cluster: Option<ClusterId>,
     /// `None` until the connection is up.
     outbox: Option<Outbox>,
+    /// Since when the outbox has exceeded its limit without a break.
+    overfull_since: Option<Duration>,
     hints: Hints,
 }
 
@@ -471,7 +477,7 @@ impl Driver {
                     Effect::Ended(reply_to, result) => drop(reply_to.send(result)),
                 }
             }
-            let broken = self.flush();
+            let broken = self.flush(now);
             if broken.is_empty() {
                 return self.shared.write_credit.grant(self.writes_received, self.session.write_credit());
             }
@@ -513,6 +519,7 @@ impl Driver {
             task: task.abort_handle(),
             cluster: None,
             outbox: None,
+            overfull_since: None,
             hints: Hints::default(),
         };
         self.connections.insert(node, connection);
@@ -533,12 +540,15 @@ impl Driver {
     }
 
     /// Writes once to each peer. Returns the connections that broke, with the reasons.
-    fn flush(&mut self) -> Vec<(NodeId, String)> {
+    fn flush(&mut self, now: Duration) -> Vec<(NodeId, String)> {
         let mut broken = Vec::new();
         for (node, connection) in &mut self.connections {
             let Some(outbox) = connection.outbox.as_mut() else { continue };
             // The largest request fits, however small the queue is.
-            if outbox.queued_bytes() as u64 > self.cluster.tuning.peer_queue_bytes + CAP_CLIENT as u64 {
+            let max_bytes = self.cluster.tuning.peer_queue_bytes + CAP_CLIENT as u64;
+            let is_overfull = outbox.queued_bytes() as u64 > max_bytes;
+            connection.overfull_since = is_overfull.then(|| connection.overfull_since.unwrap_or(now));
+            if connection.overfull_since.is_some_and(|since| now >= since + OVERFULL_GRACE) {
                 broken.push((*node, "the member reads too slowly, so the send queue is full".into()));
                 continue;
             }

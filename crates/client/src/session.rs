@@ -105,7 +105,7 @@ impl<T> Session<T> {
         Session {
             lifecycle: Lifecycle::new(randomness.nonce, ttl, deadline),
             router: Router::new(cluster, start),
-            writes: Writes::new(cluster.limits.session_window),
+            writes: Writes::new(cluster.limits.session_window, cluster.tuning.peer_queue_bytes),
             reads: Reads::new(),
             queries: Queries::new(),
             compactions: BTreeMap::new(),

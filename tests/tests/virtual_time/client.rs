@@ -189,3 +189,19 @@ fn no_transaction_starves_among_those_of_its_client_on_one_key() {
         assert_eq!(numbers.get("sum").await.unwrap(), Some(80));
     });
 }
+
+#[test]
+fn bursts_of_writes_and_reads_that_exceed_the_send_queue_succeed() {
+    for_seeds(async || {
+        let settings = "[limits]\nkey_bytes = 65536\n[tuning]\npeer_queue_bytes = 2097152";
+        let daemons = Daemons::prepare("bursts", (1, 1, 1), settings).serving().await;
+        let client = daemons.client();
+        client.put("first", "").await.unwrap();
+
+        let key = vec![b'k'; 60_000];
+        let writes = join_all((0..200).map(|_| client.put(key.clone(), ""))).await;
+        assert_eq!(writes.into_iter().find_map(Result::err), None, "a burst of writes fails");
+        let reads = join_all((0..200).map(|_| client.get(key.clone()))).await;
+        assert_eq!(reads.into_iter().find_map(Result::err), None, "a burst of reads fails");
+    });
+}

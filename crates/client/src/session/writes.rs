@@ -11,8 +11,8 @@
 //! for that write's sequence number. After the renewal, the cluster won't apply any copy of the
 //! write.
 //!
-//! `calls` holds the pending writes, and `in_flight` the proposals. While the cluster is busy,
-//! `congestion` limits the bytes in flight.
+//! `calls` holds the pending writes, and `in_flight` the proposals. `congestion` limits the bytes
+//! in flight.
 
 mod calls;
 mod congestion;
@@ -119,13 +119,14 @@ pub(super) struct Writes<T> {
 
 impl<T> Writes<T> {
     /// `window` is the size of the *session window*: how many consecutive sequence numbers the
-    /// cluster can deduplicate for one session. Further writes must wait.
-    pub(super) fn new(window: u64) -> Writes<T> {
+    /// cluster can deduplicate for one session. Further writes must wait. So must the writes that
+    /// wouldn't fit into a send queue of `send_queue_bytes`.
+    pub(super) fn new(window: u64, send_queue_bytes: u64) -> Writes<T> {
         Writes {
             calls: Calls::new(window),
             fences: Vec::new(),
             in_flight: InFlight::default(),
-            congestion: Congestion::new(),
+            congestion: Congestion::new(send_queue_bytes),
             latency: LatencyEstimator::default(),
             last_tag: 0,
             last_reply_at: None,

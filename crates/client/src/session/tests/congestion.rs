@@ -125,3 +125,15 @@ fn a_learner_that_replies_stays_attached_under_any_load() {
         assert_eq!(harness.learner(), learner, "left after {id} answers");
     }
 }
+
+#[test]
+fn i14_the_writes_in_flight_fit_into_the_send_queue() {
+    let mut harness = Harness::open_with(Limits::default());
+    let value = "x".repeat(1 << 20);
+    (1..=40).for_each(|request| harness.put(request, &value));
+    harness.step();
+    assert_eq!(sent(&mut harness), 32, "I14");
+
+    (2..=4).for_each(|sequence| harness.reply(sequence, PUT));
+    assert_eq!(sent(&mut harness), 3);
+}

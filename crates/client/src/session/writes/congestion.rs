@@ -3,8 +3,12 @@
 //!
 //! As in TCP (RFC 5681), a Busy refusal halves the window, and each reply raises it a little. So
 //! the leader's queue stays full but rarely overflows, whether there is one client or many.
+//!
+//! At other times, the bytes in flight are limited only by the size of the client's send queue.
 
 use std::time::Duration;
+
+use synod_protocol::wire::CAP_CLIENT;
 
 /// The smallest congestion window.
 const MIN_WINDOW_BYTES: u64 = 64 << 10;
@@ -19,13 +23,22 @@ pub(super) struct Congestion {
     busy_until: Option<Duration>,
     /// The bytes of writes that may be in flight while the cluster is busy.
     window_bytes: u64,
+    /// The bytes of writes that may be in flight at any time.
+    max_window_bytes: u64,
     /// When the window was last halved.
     halved_at: Duration,
 }
 
 impl Congestion {
-    pub(super) fn new() -> Congestion {
-        Congestion { busy_until: None, window_bytes: MIN_WINDOW_BYTES, halved_at: Duration::ZERO }
+    /// `send_queue_bytes` is the setting `peer_queue_bytes`. The writes in flight take only half of
+    /// that queue, which leaves room for their retries.
+    pub(super) fn new(send_queue_bytes: u64) -> Congestion {
+        Congestion {
+            busy_until: None,
+            window_bytes: MIN_WINDOW_BYTES,
+            max_window_bytes: send_queue_bytes.max(CAP_CLIENT as u64) / 2,
+            halved_at: Duration::ZERO,
+        }
     }
 
     /// Whether the cluster counts as busy.
@@ -64,9 +77,8 @@ impl Congestion {
         }
     }
 
-    /// Whether another write may be sent while these bytes are in flight. There is no limit unless
-    /// the cluster is busy.
+    /// Whether another write may be sent while these bytes are in flight.
     pub(super) fn allows(&self, in_flight_bytes: u64) -> bool {
-        !self.is_busy() || in_flight_bytes < self.window_bytes
+        in_flight_bytes < self.max_window_bytes && (!self.is_busy() || in_flight_bytes < self.window_bytes)
     }
 }
