@@ -135,12 +135,15 @@ impl RequestReader {
             login.confirm().await?;
         }
 
-        self.reservation.take_if(|_| self.bytes.is_empty() || message.len() > SMALL_MESSAGE_BYTES);
+        // A large message takes over the buffer's reservation. A new one could be refused.
+        let held = self.reservation.take_if(|_| self.bytes.is_empty() || message.len() > SMALL_MESSAGE_BYTES);
         if message.len() > SMALL_MESSAGE_BYTES {
             let decoded_bytes = if self.path().ends_with("/Txn") { txn_memory_bytes(&message)? } else { 0 };
             // A transaction's operations cost the learners time too.
             self.limiter.charge(decoded_bytes);
-            message = self.limiter.reserve(message.len() + decoded_bytes)?.attach_to_bytes(message);
+            let mut reservation = held.unwrap_or_else(|| self.limiter.empty_reservation());
+            reservation.resize(message.len() + decoded_bytes)?;
+            message = reservation.attach_to_bytes(message);
         }
 
         if message.len() > LARGE_MESSAGE_BYTES {
@@ -184,8 +187,15 @@ impl RequestReader {
         check_length(length, self.max_bytes)
     }
 
-    async fn buffer_data(&mut self, data: &[u8]) -> Result<(), Status> {
-        let length = frame_length(if self.bytes.is_empty() { data } else { &self.bytes }).unwrap_or(0);
+    async fn buffer_data(&mut self, data: Bytes) -> Result<(), Status> {
+        let length = frame_length(if self.bytes.is_empty() { &data } else { &self.bytes }).unwrap_or(0);
+        let capacity = next_capacity(&self.bytes, data.len(), PREFIX_BYTES + length);
+
+        // Charge the data first, because the checks below may wait for the cluster.
+        if length > SMALL_MESSAGE_BYTES || data.len() > LARGE_MESSAGE_BYTES {
+            self.reservation.get_or_insert_with(|| self.limiter.empty_reservation()).resize(capacity)?;
+        }
+
         if length > self.max_bytes {
             Box::pin(self.check_raised_limit(length)).await?;
         }
@@ -196,11 +206,9 @@ impl RequestReader {
             Box::pin(ctx.authorize_large_request()).await?;
             self.is_authorized = true;
         }
-        if length > SMALL_MESSAGE_BYTES || data.len() > LARGE_MESSAGE_BYTES {
-            self.reservation.get_or_insert_with(|| self.limiter.empty_reservation()).grow(data.len())?;
-        }
+
         RECEIVED_BYTES.fetch_add(data.len() as u64, Relaxed);
-        self.bytes.extend_from_slice(data);
+        append_data(&mut self.bytes, data, capacity);
         Ok(())
     }
 
@@ -216,12 +224,41 @@ impl RequestReader {
             }
             self.is_unconfirmed = true;
             match self.request.body_mut().frame().await {
-                Some(frame) => self.buffer_data(&frame?.into_data().unwrap_or_default()).await?,
+                Some(frame) => self.buffer_data(frame?.into_data().unwrap_or_default()).await?,
                 None if self.bytes.is_empty() => return Ok(None),
                 None => return Err(Status::internal("the request ended in the middle of a message")),
             }
         }
     }
+}
+
+/// The capacity that a buffer needs for `more_bytes`, if its first message will have `frame_bytes`.
+///
+/// A message keeps its buffer alive, but is charged only for its length. So the buffer doubles as
+/// usual, but never beyond the end of the message.
+fn next_capacity(buffer: &BytesMut, more_bytes: usize, frame_bytes: usize) -> usize {
+    let needed_bytes = buffer.len() + more_bytes;
+    match buffer.len() {
+        0 => needed_bytes,
+        _ if needed_bytes <= buffer.capacity() => buffer.capacity(),
+        length => frame_bytes.min(2 * length).max(needed_bytes),
+    }
+}
+
+/// Appends `data` to a buffer, which grows to exactly `capacity`.
+fn append_data(buffer: &mut BytesMut, data: Bytes, capacity: usize) {
+    if buffer.is_empty() {
+        *buffer = data.into();
+        return;
+    }
+
+    if capacity > buffer.capacity() {
+        // `BytesMut` has no `reserve_exact`. The conversions don't copy the buffer.
+        let mut grown = Vec::from(std::mem::take(buffer));
+        grown.reserve_exact(capacity - grown.len());
+        *buffer = Bytes::from(grown).into();
+    }
+    buffer.extend_from_slice(&data);
 }
 
 /// The length of the message whose prefix starts `bytes`.
@@ -398,6 +435,21 @@ mod tests {
             .read_to_end(&mut bytes)
             .unwrap();
         [&[1, 0, 0, 0, bytes.len() as u8], &bytes[..]].concat()
+    }
+
+    #[test]
+    fn i14_a_complete_message_fills_its_buffer() {
+        for frame_bytes in [100, 20_000, 70_000, 1_100_000] {
+            let frame = Vec::from_iter((0..frame_bytes).map(|index| index as u8));
+            let mut buffer = BytesMut::new();
+            for data in frame.chunks(16 << 10) {
+                let capacity = next_capacity(&buffer, data.len(), frame_bytes);
+                append_data(&mut buffer, Bytes::copy_from_slice(data), capacity);
+                assert_eq!(buffer.capacity(), capacity, "I14: memory that no quota counts");
+            }
+            assert_eq!(buffer, frame);
+            assert_eq!(buffer.capacity(), frame_bytes, "I14: memory that no quota counts");
+        }
     }
 
     #[tokio::test]

@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use synod_console::memory::MemoryGauge;
 use synod_protocol::fair_scheduling::quantum_bytes;
 use synod_protocol::tuning::Tuning;
 use tokio::sync::Semaphore;
@@ -121,8 +122,15 @@ pub(crate) struct CallerLimiter {
 }
 
 impl Limiters {
-    /// Creates the limiters for a process whose memory limit is `memory_bytes`.
+    /// Creates the limiters for a process whose memory limit is `memory_bytes`, and whose memory
+    /// isn't measured.
     pub(crate) fn new(tuning: &Tuning, memory_bytes: u64) -> Arc<Limiters> {
+        Limiters::measured(tuning, MemoryGauge::unmeasured(Some(memory_bytes)))
+    }
+
+    /// Creates the limiters for the process that `gauge` measures.
+    pub(crate) fn measured(tuning: &Tuning, gauge: MemoryGauge) -> Arc<Limiters> {
+        let memory_bytes = gauge.usage().limit_bytes;
         let quota_bytes = usize::try_from(tuning.held_bytes).unwrap_or(usize::MAX);
         let max_jobs = (memory_bytes / MEMORY_BYTES_PER_JOB).clamp(2, 1 << 20) as usize;
         let write_bytes = (memory_bytes / WRITE_WINDOW_DIVISOR).clamp(8 << 20, 256 << 20) as usize;
@@ -130,7 +138,7 @@ impl Limiters {
             quantum_bytes: quantum_bytes(tuning),
             callers: Mutex::default(),
             quota_bytes,
-            quota_total: QuotaTotal::new(memory_bytes, quota_bytes),
+            quota_total: QuotaTotal::new(gauge, quota_bytes),
             responses: ResponseBudget::new(memory_bytes, quota_bytes),
             scans: Semaphore::new(max_jobs),
             sorts: Semaphore::new(max_jobs),
@@ -315,6 +323,24 @@ mod tests {
         assert!(greedy.reserve(100 << 20).is_err());
         drop(reserve);
         assert!(second.reserve(128 << 20).is_ok());
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn i14_only_modest_tenants_are_served_while_requests_fill_the_measured_memory() {
+        // The test's process is over its limit of 64 MiB.
+        let _ballast = std::hint::black_box(vec![1_u8; 64 << 20]);
+        let tenants = |gauge| {
+            let shared = Limiters::measured(&Tuning { held_bytes: 32 << 20, ..Tuning::default() }, gauge);
+            [1, 2].map(|name| shared.of(Caller::User(name.to_string())))
+        };
+        assert!(tenants(MemoryGauge::unmeasured(Some(64 << 20)))[0].reserve(30 << 20).is_ok());
+
+        let [greedy, modest] = tenants(MemoryGauge::new(Some(64 << 20)));
+        let _held = greedy.reserve(16 << 20).expect("something else has filled the memory");
+        assert!(greedy.reserve(1 << 20).is_err(), "I14");
+        assert!(modest.reserve(6 << 20).is_err(), "I14");
+        assert!(modest.reserve(1_600_000).is_ok(), "A8");
     }
 
     #[test]

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use prost::Message;
 use synod_console::host_check::host;
+use synod_console::memory::MemoryGauge;
 use synod_daemon::Probes;
 use synod_member::member_list::{Entry, MemberList, Registry, stable_id};
 use synod_operator::ScopedCluster;
@@ -177,12 +178,12 @@ async fn advertised_address(cluster: &Cluster, &FirstPort { typed, bound, .. }: 
 }
 
 impl Membership {
-    /// Creates the membership of a gateway that listens on `port`, in a process whose memory limit
-    /// is `memory_bytes`.
+    /// Creates the membership of a gateway that listens on `port`, in the process that `memory`
+    /// measures.
     pub(crate) async fn new(
         cluster: &ScopedCluster,
         port: FirstPort<'_>,
-        memory_bytes: u64,
+        memory: MemoryGauge,
         settings: Settings,
         probes: Option<Probes>,
         registry: Option<Arc<Registry>>,
@@ -219,7 +220,7 @@ impl Membership {
             member_id: card.id,
             names,
             poller: ClusterPoller::new(),
-            limiters: Limiters::new(&cluster.tuning, memory_bytes),
+            limiters: Limiters::measured(&cluster.tuning, memory),
             card,
             probes,
             registry,

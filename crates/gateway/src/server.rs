@@ -216,7 +216,7 @@ impl Server {
         let memory_bytes = memory.usage().limit_bytes;
         let has_own_urls = !settings.advertise_client_urls.is_empty();
         let membership =
-            Arc::new(Membership::new(cluster, port, memory_bytes, settings, probes, registry).await);
+            Arc::new(Membership::new(cluster, port, memory.clone(), settings, probes, registry).await);
         if let Some(key) = tokens.lasting_key {
             membership.poller().key_ring().add(key);
         }

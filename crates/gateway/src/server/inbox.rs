@@ -25,8 +25,8 @@ use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 use crate::util::lock;
 
-/// Frames below this size are copied into chunks of about this size. Otherwise each small frame
-/// would keep its whole read buffer alive. A frame that arrives in an empty inbox isn't copied.
+/// Frames below this size are joined into chunks of about this size, because each chunk has an
+/// overhead. A frame that arrives in an empty inbox becomes a chunk of its own.
 const CHUNK_BYTES: usize = 4 << 10;
 
 /// A handle to the unread bytes of one request.
@@ -104,7 +104,7 @@ impl Inbox {
         {
             has_news = true;
             match next {
-                Some(Ok(data)) => unread.push(data),
+                Some(Ok(data)) => unread.push(&data),
                 Some(Err(error)) => unread.end = Some(Err(Status::cancelled(error.to_string()))),
                 None => unread.end = Some(Ok(())),
             }
@@ -133,17 +133,19 @@ fn poll_drain(stream: &mut RecvStream, context: &mut Context<'_>) -> Poll<()> {
 }
 
 impl Unread {
-    fn push(&mut self, data: Bytes) {
+    /// Stores a copy of a frame. The frame itself would keep h2's whole read buffer alive, which is
+    /// far larger than the bytes that are charged.
+    fn push(&mut self, data: &[u8]) {
         let is_first = self.bytes == 0;
         self.bytes += data.len();
         if self.tail.is_empty() && (is_first || data.len() >= CHUNK_BYTES) {
-            self.chunks.extend(Some(data).filter(|data| !data.is_empty()));
+            self.chunks.extend((!data.is_empty()).then(|| Bytes::copy_from_slice(data)));
             return;
         }
-        self.tail.extend_from_slice(&data);
+
+        self.tail.extend_from_slice(data);
         if self.tail.len() >= CHUNK_BYTES {
-            self.chunks.push_back(Bytes::copy_from_slice(&self.tail));
-            self.tail.clear();
+            self.chunks.push_back(Bytes::copy_from_slice(&std::mem::take(&mut self.tail)));
         }
     }
 

@@ -11,7 +11,8 @@ use rustix::process::Signal;
 use serde_json::json;
 use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use synod_gateway::api::etcdserverpb::{
-    LeaseKeepAliveRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    LeaseKeepAliveRequest, PutRequest, PutResponse, RangeRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 use synod_gateway::api::v3electionpb::LeaderRequest;
 use synod_gateway::api::v3lockpb::LockRequest;
@@ -243,4 +244,24 @@ async fn i14_watch_streams_that_wait_for_the_cluster_stay_within_the_quota() {
 
     let grown = allocated_mib() - before;
     assert!(grown < 3 * 32, "I14: waiting watch streams take {grown} MiB");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn i14_uploads_that_wait_for_the_cluster_stay_within_the_quota() {
+    let daemons = cluster("gateway-waiting-uploads", 32 << 20).await;
+    let gateway = Gateway::start(&daemons.file);
+    gateway.ask("kv/range", json!({"key": "warm"})).await;
+    let resident_mib = || ResourceUsage::of(gateway.process.id(), &daemons.folder).memory_bytes >> 20;
+    let before = resident_mib();
+
+    // Each put waits for its authorization, with one full frame and one short frame.
+    daemons.pids().into_values().for_each(|pid| signal(pid, Signal::STOP));
+    let put = PutRequest { key: "k".into(), value: vec![b'v'; 17_000].into(), ..Default::default() };
+    let mut puts = calls(&gateway, 5_000, "/etcdserverpb.KV/Put", put).await;
+    let last = puts.last_mut().unwrap().next::<PutResponse>().await;
+    assert!(!matches!(last, Ok(Some(_))), "the quota admits all puts");
+
+    let grown = resident_mib() - before;
+    println!("waiting uploads: {grown} MiB");
+    assert!(grown < 2 * 32, "I14: waiting uploads take {grown} MiB");
 }

@@ -27,6 +27,7 @@ use super::MAX_BYTES;
 use crate::context::CallContext;
 use crate::grpc::PREFIX_BYTES;
 use crate::grpc::gzip::decompress;
+use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::limits::request_size::LARGE_MESSAGE_BYTES;
 
 const ANY_PADDING: GeneralPurposeConfig = GeneralPurposeConfig::new()
@@ -58,9 +59,12 @@ pub(super) async fn read(
         if announced.max(bytes as u64) > MAX_BYTES as u64 {
             return Err(unreadable());
         }
+        // Charge the data first, because the authorization may wait for the cluster.
+        if bytes > SMALL_MESSAGE_BYTES {
+            reservation.resize(2 * bytes)?;
+        }
         if bytes > LARGE_MESSAGE_BYTES {
             ctx.authorize_large_request().await?;
-            reservation.grow(2 * data.len())?;
         }
         json.extend_from_slice(&data);
     }
