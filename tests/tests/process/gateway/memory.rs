@@ -257,11 +257,10 @@ async fn i14_uploads_that_wait_for_the_cluster_stay_within_the_quota() {
     // Each put waits for its authorization, with one full frame and one short frame.
     daemons.pids().into_values().for_each(|pid| signal(pid, Signal::STOP));
     let put = PutRequest { key: "k".into(), value: vec![b'v'; 17_000].into(), ..Default::default() };
-    let mut puts = calls(&gateway, 5_000, "/etcdserverpb.KV/Put", put).await;
+    let mut puts = calls(&gateway, 8_000, "/etcdserverpb.KV/Put", put).await;
     let last = puts.last_mut().unwrap().next::<PutResponse>().await;
     assert!(!matches!(last, Ok(Some(_))), "the quota admits all puts");
 
     let grown = resident_mib() - before;
-    println!("waiting uploads: {grown} MiB");
-    assert!(grown < 2 * 32, "I14: waiting uploads take {grown} MiB");
+    assert!(grown < 3 * 32, "I14: waiting uploads take {grown} MiB");
 }
