@@ -165,8 +165,9 @@ impl Succession {
         // delay until its first sync, although its replies may already be slow. So remember the
         // reported delay for a while, or those replies would count as a network delay.
         self.disk_ticks = self.disk_ticks.saturating_sub(1);
-        // The timeouts ignore short syncs. A ping may wait for two of those as well.
-        let disk_ms = times.disk_delay_ms().max(2 * self.pace.sync_ms);
+        // The timeouts ignore short syncs, but a leader's ping may wait for the sync of the write
+        // before it. Subtracting more than that sync would hide a slow network.
+        let disk_ms = times.disk_delay_ms().max(self.pace.sync_ms);
         if disk_ms >= self.disk_ms || self.disk_ticks == 0 {
             self.disk_ms = disk_ms;
             self.disk_ticks = self.disk_ms / times.succession_tick_ms().max(1);
@@ -442,7 +443,7 @@ fn i27_slow_disks_explain_slow_pings_until_a_while_after_their_last_report() {
 fn i27_syncs_that_extend_no_timeout_explain_slow_pings_too() {
     use synod_protocol::transport::timeouts::RoundTrips;
 
-    for (sync_ms, trip_ms, delay_ms) in [(0, 61, 61), (50, 61, 0), (50, 300, 200)] {
+    for (sync_ms, trip_ms, delay_ms) in [(0, 61, 61), (50, 61, 11), (50, 100, 50)] {
         let mut pace = Pace::default();
         pace.sync_ms = sync_ms;
         let mut succession = Succession::default();
