@@ -62,6 +62,9 @@ pub(super) fn draw(seed: u64, plan: &mut Plan) {
         plan.cluster.limits.session_window = BACKLOG_VALUES;
         // What is in flight can't be overtaken.
         (tuning.batch_bytes, tuning.window_bytes) = (BULK_BYTES, 2 * BULK_BYTES);
+        // The uplink must be the bottleneck. With room for only a few values, the disk engine
+        // would wait for a checkpoint after each slot.
+        plan.stores.bounds.most_overlay_bytes = plan.stores.bounds.most_overlay_bytes.max(32 * BULK_BYTES);
     }
     if plan.lasting == Some(Lasting::AllChoked) {
         // A leader stays only if disks answer within an election timeout. In tiny steps, the room
