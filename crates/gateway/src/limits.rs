@@ -4,14 +4,16 @@
 //!
 //! Each tenant has one [`CallerLimiter`] for all its connections and threads. [`fair_scheduling`]
 //! divides the gateway's time among the tenants. Memory is limited in two ways. Requests, watches
-//! and small responses count against the [`memory_quota`], and are rejected at its limit. Large
-//! responses wait for their turn in the [`response_budget`]. [`request_size`] limits the size of a
-//! single request, and [`login_rate_limit`] slows down password guessing.
+//! and small responses count against the [`memory_quota`] and the [`quota_total`], and are
+//! rejected at their limits. Large responses wait for their turn in the [`response_budget`].
+//! [`request_size`] limits the size of a single request, and [`login_rate_limit`] slows down
+//! password guessing.
 
 mod fair_scheduling;
 mod ledger;
 pub(crate) mod login_rate_limit;
 pub(crate) mod memory_quota;
+mod quota_total;
 pub(crate) mod request_size;
 pub(crate) mod response_budget;
 
@@ -31,7 +33,7 @@ use tokio::time::Instant;
 
 use crate::util::lock;
 use ledger::Ledger;
-use memory_quota::QuotaTotal;
+use quota_total::QuotaTotal;
 use response_budget::ResponseBudget;
 
 /// A tenant may send large requests only if it has permission for at least one key. A successful
@@ -327,7 +329,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn i14_only_modest_tenants_are_served_while_requests_fill_the_measured_memory() {
+    fn i14_only_small_requests_and_modest_tenants_are_served_while_the_memory_is_full() {
         // The test's process is over its limit of 64 MiB.
         let _ballast = std::hint::black_box(vec![1_u8; 64 << 20]);
         let tenants = |gauge| {
@@ -337,10 +339,27 @@ mod tests {
         assert!(tenants(MemoryGauge::unmeasured(Some(64 << 20)))[0].reserve(30 << 20).is_ok());
 
         let [greedy, modest] = tenants(MemoryGauge::new(Some(64 << 20)));
-        let _held = greedy.reserve(16 << 20).expect("something else has filled the memory");
+        let _held = greedy.reserve(17 << 20).expect("something else has filled the memory");
         assert!(greedy.reserve(1 << 20).is_err(), "I14");
+        assert!(!greedy.empty_reservation().grow_for_watch(4_000), "I14");
+        let calls: Result<Vec<_>, _> = (0..100).map(|_| greedy.reserve(10_000)).collect();
+        assert!(calls.is_ok(), "A8: a small request is refused");
         assert!(modest.reserve(6 << 20).is_err(), "I14");
         assert!(modest.reserve(1_600_000).is_ok(), "A8");
+    }
+
+    #[test]
+    fn a8_watches_that_fill_the_total_leave_room_for_their_tenants_requests() {
+        for count in [2, 5, 30] {
+            let shared = Limiters::new(&Tuning { held_bytes: 128 << 20, ..Tuning::default() }, 256 << 20);
+            let tenants = Vec::from_iter((0..count).map(|name| shared.of(Caller::User(name.to_string()))));
+            let mut watches = Vec::from_iter(tenants.iter().map(CallerLimiter::empty_reservation));
+            while watches.iter_mut().map(|it| u32::from(it.grow_for_watch(2 << 10))).sum::<u32>() > 0 {}
+            assert!(
+                tenants.iter().all(|it| it.reserve(100_000).is_ok()),
+                "A8: {count} tenants are locked out"
+            );
+        }
     }
 
     #[test]

@@ -8,18 +8,17 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::sync::atomic::AtomicIsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::Response;
-use synod_console::memory::{MemoryGauge, Usage};
 use tokio::sync::SemaphorePermit;
 use tonic::body::Body;
 
 use super::CallerLimiter;
+use super::request_size::LARGE_MESSAGE_BYTES;
 use crate::error::EtcdError;
 
 /// The fixed amount of memory that is charged for each request and each watch. This amount also
@@ -28,92 +27,12 @@ pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
 /// The size of a [`CallOverhead`]. With `SMALL_MESSAGE_BYTES`, one covers a waiting put or get, and
 /// two cover a waiting list.
 const CALL_OVERHEAD_BYTES: usize = 3_500;
-/// Like `ASSURED_BYTES`, for the overhead of a tenant's RPCs.
-const ASSURED_OVERHEAD_BYTES: usize = 512 << 10;
-/// The unit in which a tenant's memory is added to the [`QuotaTotal`]. It is so large that small
-/// requests rarely touch the total, which all threads share.
-const STEP_BYTES: usize = 256 << 10;
-/// A tenant may use this much of its quota even if the [`QuotaTotal`] has no reserve left.
-/// That is enough for a request with a large value.
-const ASSURED_BYTES: usize = 8 << 20;
-/// Like `ASSURED_BYTES`, while the process's memory is nearly full. That is still enough for a
-/// request of etcd's default maximum size.
-const SCARCE_BYTES: usize = 2 << 20;
-
-/// The memory that counts against the quotas of all tenants together. Each quota may be half of the
-/// process's memory, so the quotas alone wouldn't bound it.
-///
-/// One tenant can reach the limit alone. So there is a *reserve* beyond the limit, of half its
-/// size, for the tenants that use at most a quarter of the limit.
-///
-/// These limits can't allow for the allocator's waste, or for a store in the same process. So when
-/// the tenants use a quarter of the process's memory, the free memory is measured too.
-#[derive(Debug)]
-pub(super) struct QuotaTotal {
-    max_steps: usize,
-    /// The memory is measured only above this number of steps. Below it, refusing requests would
-    /// free too little.
-    unmeasured_steps: usize,
-    gauge: MemoryGauge,
-    /// It can be negative for a moment, because threads may report their changes out of order.
-    steps: AtomicIsize,
-}
-
-impl QuotaTotal {
-    pub(super) fn new(gauge: MemoryGauge, quota_bytes: usize) -> QuotaTotal {
-        let memory_bytes = usize::try_from(gauge.usage().limit_bytes).unwrap_or(usize::MAX);
-        QuotaTotal {
-            max_steps: (memory_bytes / 2).max(quota_bytes) / STEP_BYTES,
-            unmeasured_steps: memory_bytes / 4 / STEP_BYTES,
-            gauge,
-            steps: 0.into(),
-        }
-    }
-
-    /// Records a change of one tenant's memory. Returns false if it has grown beyond the limit.
-    #[inline]
-    fn record(&self, before: usize, after: usize) -> bool {
-        self.record_within(self.max_steps / 2, ASSURED_BYTES, before, after)
-    }
-
-    /// Like `record`, for the overhead of a tenant's RPCs. It may use only half of the reserve,
-    /// because the RPCs also need memory for their responses.
-    #[inline]
-    fn record_overhead(&self, before: usize, after: usize) -> bool {
-        self.record_within(self.max_steps / 4, ASSURED_OVERHEAD_BYTES, before, after)
-    }
-
-    #[inline]
-    fn record_within(&self, reserve_steps: usize, assured_bytes: usize, before: usize, after: usize) -> bool {
-        let change = (after / STEP_BYTES).cast_signed() - (before / STEP_BYTES).cast_signed();
-        if change == 0 {
-            return true;
-        }
-
-        let steps = self.steps.fetch_add(change, Relaxed) + change;
-        if change < 0 || after <= assured_bytes.min(SCARCE_BYTES) {
-            return true;
-        }
-
-        let is_modest = after / STEP_BYTES <= self.max_steps / 4;
-        let reserve_steps = if is_modest { reserve_steps } else { 0 };
-        let fits = steps <= (self.max_steps + reserve_steps).cast_signed() || after <= assured_bytes;
-        fits && (steps <= self.unmeasured_steps.cast_signed() || self.has_free_memory())
-    }
-
-    /// Whether a fifth of the process's memory is free, for the work of the admitted requests.
-    #[cold]
-    fn has_free_memory(&self) -> bool {
-        let Usage { limit_bytes, used_bytes } = self.gauge.usage();
-        used_bytes <= limit_bytes / 5 * 4
-    }
-}
 
 /// Counts the tasks and library buffers of one RPC, from its arrival until this value is dropped.
 ///
-/// They count only against the [`QuotaTotal`], which protects the process. Charging them to the
-/// tenant's quota would reduce the number of RPCs that a given `held_bytes` allows, even with
-/// plenty of memory.
+/// They count only against the [total](super::quota_total), which protects the process. Charging
+/// them to the tenant's quota would reduce the number of RPCs that a given `held_bytes` allows,
+/// even with plenty of memory.
 #[derive(Debug, Default)]
 pub(crate) struct CallOverhead(Option<Arc<CallerLimiter>>);
 
@@ -238,7 +157,11 @@ impl Reservation {
 
     /// Reserves more memory, or fails at the quota.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), EtcdError> {
-        if self.grow_within(bytes, self.limiter.shared.quota_bytes) { Ok(()) } else { Err(EtcdError::Busy) }
+        let CallerLimiter { shared, reserved_bytes, .. } = &*self.limiter;
+        let is_admitted = self.bytes + bytes < LARGE_MESSAGE_BYTES
+            || shared.quota_total.admits_upload(reserved_bytes.load(Relaxed).saturating_add(bytes));
+        let max_bytes = shared.quota_bytes;
+        if is_admitted && self.grow_within(bytes, max_bytes) { Ok(()) } else { Err(EtcdError::Busy) }
     }
 
     /// Makes this a reservation of exactly `bytes`, or fails at the quota.
@@ -253,7 +176,9 @@ impl Reservation {
     /// Reserves memory for a watch. Watches leave an eighth of the quota free, so that their tenant
     /// can still send requests.
     pub(crate) fn grow_for_watch(&mut self, bytes: usize) -> bool {
-        self.grow_within(bytes, self.limiter.shared.quota_bytes / 8 * 7)
+        let tenant_bytes = self.limiter.reserved_bytes.load(Relaxed).saturating_add(bytes);
+        self.limiter.shared.quota_total.admits_watch(tenant_bytes)
+            && self.grow_within(bytes, self.limiter.shared.quota_bytes / 8 * 7)
     }
 
     /// Reserves memory for a page of metrics. A few pages may exceed the quota, so that monitoring

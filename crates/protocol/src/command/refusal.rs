@@ -151,8 +151,8 @@ fn too_long(limit: u64) -> String {
 fn too_many(limit: u64) -> String {
     match limit {
         0 => {
-            "this user's watches and responses would exceed the user's memory quota (cancel watches, request \
-             less data, or raise `held_bytes`)"
+            "this user's watches and responses would exceed the user's memory quota, or the server's memory \
+             (cancel watches, request less data, or raise `held_bytes` or the memory limit)"
                 .into()
         }
         _ => format!(
