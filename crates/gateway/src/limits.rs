@@ -104,6 +104,8 @@ pub(crate) struct CallerLimiter {
     list_bytes: AtomicUsize,
     /// The memory that currently counts against the tenant's quota.
     reserved_bytes: AtomicUsize,
+    /// The part of `reserved_bytes` that is in large reservations, such as those of uploads.
+    large_bytes: AtomicUsize,
     /// The sum of the tenant's [`CallOverhead`](memory_quota::CallOverhead)s.
     overhead_bytes: AtomicUsize,
     /// The number of the tenant's responses that hold part of the response budget.
@@ -172,6 +174,7 @@ impl Limiters {
             list_window: Semaphore::new(fair_scheduling::LIST_WINDOW_BYTES),
             list_bytes: 0.into(),
             reserved_bytes: 0.into(),
+            large_bytes: 0.into(),
             overhead_bytes: 0.into(),
             shares: 0.into(),
             scans: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_SCAN).clamp(2, 1 << 20)),
@@ -345,7 +348,10 @@ mod tests {
         let calls: Result<Vec<_>, _> = (0..100).map(|_| greedy.reserve(10_000)).collect();
         assert!(calls.is_ok(), "A8: a small request is refused");
         assert!(modest.reserve(6 << 20).is_err(), "I14");
-        assert!(modest.reserve(1_600_000).is_ok(), "A8");
+
+        // Neither small reservations nor finished requests count against a large request.
+        let _small = Vec::from_iter((0..500).map(|_| modest.reserve(10_000).unwrap()));
+        assert!((0..3).all(|_| modest.reserve(1_600_000).is_ok()), "A8");
     }
 
     #[test]

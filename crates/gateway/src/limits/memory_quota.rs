@@ -125,6 +125,11 @@ impl CallerLimiter {
     }
 }
 
+/// The bytes that a reservation of this size adds to its tenant's large reservations.
+fn large_part(bytes: usize) -> usize {
+    if bytes < LARGE_MESSAGE_BYTES { 0 } else { bytes }
+}
+
 impl Reservation {
     fn grow_within(&mut self, bytes: usize, max_bytes: usize) -> bool {
         let more = |total: usize| total.checked_add(bytes).filter(|total| *total <= max_bytes);
@@ -132,7 +137,7 @@ impl Reservation {
             return false;
         };
 
-        self.bytes += bytes;
+        self.set_bytes(self.bytes + bytes);
         let fits = self.limiter.shared.quota_total.record(before, before + bytes);
         if !fits {
             self.shrink(bytes);
@@ -144,22 +149,32 @@ impl Reservation {
         if bytes > 0 {
             let before = self.limiter.reserved_bytes.fetch_sub(bytes, Relaxed);
             self.limiter.shared.quota_total.record(before, before - bytes);
-            self.bytes -= bytes;
+            self.set_bytes(self.bytes - bytes);
         }
+    }
+
+    /// Records the reservation's new size, and its part in the tenant's large reservations.
+    #[inline]
+    fn set_bytes(&mut self, bytes: usize) {
+        let (before, after) = (large_part(self.bytes), large_part(bytes));
+        if before != after {
+            self.limiter.large_bytes.fetch_add(after.wrapping_sub(before), Relaxed);
+        }
+        self.bytes = bytes;
     }
 
     /// Reserves more memory even beyond the quota, for a small response that must not be refused.
     pub(super) fn force(&mut self, bytes: usize) {
         let before = self.limiter.reserved_bytes.fetch_add(bytes, Relaxed);
         self.limiter.shared.quota_total.record(before, before + bytes);
-        self.bytes += bytes;
+        self.set_bytes(self.bytes + bytes);
     }
 
     /// Reserves more memory, or fails at the quota.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), EtcdError> {
-        let CallerLimiter { shared, reserved_bytes, .. } = &*self.limiter;
-        let is_admitted = self.bytes + bytes < LARGE_MESSAGE_BYTES
-            || shared.quota_total.admits_upload(reserved_bytes.load(Relaxed).saturating_add(bytes));
+        let CallerLimiter { shared, large_bytes, .. } = &*self.limiter;
+        let is_admitted = large_part(self.bytes + bytes) == 0
+            || shared.quota_total.admits_upload(large_bytes.load(Relaxed).saturating_add(bytes));
         let max_bytes = shared.quota_bytes;
         if is_admitted && self.grow_within(bytes, max_bytes) { Ok(()) } else { Err(EtcdError::Busy) }
     }

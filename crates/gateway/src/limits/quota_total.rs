@@ -23,8 +23,8 @@ const STEP_BYTES: usize = 256 << 10;
 const ASSURED_BYTES: usize = 8 << 20;
 /// Like `ASSURED_BYTES`, for the overhead of a tenant's RPCs.
 const ASSURED_OVERHEAD_BYTES: usize = 512 << 10;
-/// A tenant may use this much of its quota even if the measured memory is nearly full. That is
-/// enough for a gRPC request of etcd's default maximum size.
+/// A tenant may use this much for large requests, or for watches, even if the measured memory is
+/// nearly full. That is enough for a gRPC request of etcd's default maximum size.
 const SCARCE_BYTES: usize = 2 << 20;
 
 #[derive(Debug)]
@@ -69,10 +69,10 @@ impl QuotaTotal {
         self.add(before, after).is_none_or(fits) || after <= ASSURED_OVERHEAD_BYTES
     }
 
-    /// Whether a tenant may grow to `tenant_bytes` for a large request. A fifth of the memory must
-    /// be free, because such requests leave much waste in the allocator.
-    pub(super) fn admits_upload(&self, tenant_bytes: usize) -> bool {
-        tenant_bytes <= SCARCE_BYTES || self.has_free(self.limit_bytes / 5)
+    /// Whether a tenant's large requests may grow to `large_bytes` in total. A fifth of the memory
+    /// must be free, because such requests leave much waste in the allocator.
+    pub(super) fn admits_upload(&self, large_bytes: usize) -> bool {
+        large_bytes <= SCARCE_BYTES || self.has_free(self.limit_bytes / 5)
     }
 
     /// Whether a tenant may grow to `tenant_bytes` for a watch. Watches last, so they stop short of
