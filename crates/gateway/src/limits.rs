@@ -342,16 +342,24 @@ mod tests {
         assert!(tenants(MemoryGauge::unmeasured(Some(64 << 20)))[0].reserve(30 << 20).is_ok());
 
         let [greedy, modest] = tenants(MemoryGauge::new(Some(64 << 20)));
-        let _held = greedy.reserve(17 << 20).expect("something else has filled the memory");
+        let held = greedy.reserve(17 << 20).expect("something else has filled the memory");
         assert!(greedy.reserve(1 << 20).is_err(), "I14");
         assert!(!greedy.empty_reservation().grow_for_watch(4_000), "I14");
         let calls: Result<Vec<_>, _> = (0..100).map(|_| greedy.reserve(10_000)).collect();
         assert!(calls.is_ok(), "A8: a small request is refused");
         assert!(modest.reserve(6 << 20).is_err(), "I14");
+        assert!(modest.empty_reservation().grow_for_watch(4_000), "A8: the first watch is refused");
+        assert!(!modest.empty_reservation().grow_for_watch(100_000), "I14");
 
         // Neither small reservations nor finished requests count against a large request.
         let _small = Vec::from_iter((0..500).map(|_| modest.reserve(10_000).unwrap()));
         assert!((0..3).all(|_| modest.reserve(1_600_000).is_ok()), "A8");
+
+        // With the memory full of small reservations, one JSON request of the largest size fits.
+        let _more = Vec::from_iter((0..1_100).map(|_| greedy.reserve(10_000)));
+        drop(held);
+        assert!(modest.reserve(6 << 20).is_ok(), "A8");
+        assert!(modest.reserve(9 << 20).is_err(), "I14");
     }
 
     #[test]

@@ -158,7 +158,9 @@ impl Reservation {
     fn set_bytes(&mut self, bytes: usize) {
         let (before, after) = (large_part(self.bytes), large_part(bytes));
         if before != after {
-            self.limiter.large_bytes.fetch_add(after.wrapping_sub(before), Relaxed);
+            for sum in [&self.limiter.large_bytes, &self.limiter.shared.quota_total.large_bytes] {
+                sum.fetch_add(after.wrapping_sub(before), Relaxed);
+            }
         }
         self.bytes = bytes;
     }
@@ -174,7 +176,7 @@ impl Reservation {
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), EtcdError> {
         let CallerLimiter { shared, large_bytes, .. } = &*self.limiter;
         let is_admitted = large_part(self.bytes + bytes) == 0
-            || shared.quota_total.admits_upload(large_bytes.load(Relaxed).saturating_add(bytes));
+            || shared.quota_total.admits_upload(large_bytes.load(Relaxed), bytes);
         let max_bytes = shared.quota_bytes;
         if is_admitted && self.grow_within(bytes, max_bytes) { Ok(()) } else { Err(EtcdError::Busy) }
     }

@@ -11,7 +11,7 @@
 //! small request, such as a lease renewal.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicIsize, AtomicU64};
+use std::sync::atomic::{AtomicIsize, AtomicU64, AtomicUsize};
 
 use synod_console::memory::MemoryGauge;
 
@@ -23,9 +23,11 @@ const STEP_BYTES: usize = 256 << 10;
 const ASSURED_BYTES: usize = 8 << 20;
 /// Like `ASSURED_BYTES`, for the overhead of a tenant's RPCs.
 const ASSURED_OVERHEAD_BYTES: usize = 512 << 10;
-/// A tenant may use this much for large requests, or for watches, even if the measured memory is
-/// nearly full. That is enough for a gRPC request of etcd's default maximum size.
+/// A tenant may use this much for large requests even if the measured memory is nearly full. That
+/// is enough for a gRPC request of etcd's default maximum size.
 const SCARCE_BYTES: usize = 2 << 20;
+/// A tenant that uses at most this much may always create a watch.
+const FEW_WATCHES_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct QuotaTotal {
@@ -39,6 +41,8 @@ pub(super) struct QuotaTotal {
     limit_bytes: u64,
     /// The latest measurement. It is repeated whenever the total grows by a step.
     used_bytes: AtomicU64,
+    /// The sum of all tenants' large reservations.
+    pub(super) large_bytes: AtomicUsize,
 }
 
 impl QuotaTotal {
@@ -52,6 +56,7 @@ impl QuotaTotal {
             gauge,
             limit_bytes,
             used_bytes: 0.into(),
+            large_bytes: 0.into(),
         }
     }
 
@@ -69,16 +74,19 @@ impl QuotaTotal {
         self.add(before, after).is_none_or(fits) || after <= ASSURED_OVERHEAD_BYTES
     }
 
-    /// Whether a tenant's large requests may grow to `large_bytes` in total. A fifth of the memory
-    /// must be free, because such requests leave much waste in the allocator.
-    pub(super) fn admits_upload(&self, large_bytes: usize) -> bool {
-        large_bytes <= SCARCE_BYTES || self.has_free(self.limit_bytes / 5)
+    /// Whether a tenant whose large requests have `own_bytes` may add `more_bytes`. A fifth of the
+    /// memory must be free, because such requests leave much waste in the allocator.
+    pub(super) fn admits_upload(&self, own_bytes: usize, more_bytes: usize) -> bool {
+        // A JSON or compressed request is charged several times its size, but must work alone.
+        own_bytes.saturating_add(more_bytes) <= SCARCE_BYTES
+            || self.large_bytes.load(Relaxed).saturating_add(more_bytes) <= ASSURED_BYTES
+            || self.has_free(self.limit_bytes / 5)
     }
 
     /// Whether a tenant may grow to `tenant_bytes` for a watch. Watches last, so they stop short of
     /// each limit. Otherwise, their tenants could send no further request.
     pub(super) fn admits_watch(&self, tenant_bytes: usize) -> bool {
-        if tenant_bytes <= SCARCE_BYTES {
+        if tenant_bytes <= FEW_WATCHES_BYTES {
             return true;
         }
         let steps = self.steps.load(Relaxed) + (self.max_steps / 32).cast_signed();
