@@ -356,8 +356,8 @@ mod tests {
         assert!((0..3).all(|_| modest.reserve(1_600_000).is_ok()), "A8");
 
         // With the memory full of small reservations, one JSON request of the largest size fits.
-        let _more = Vec::from_iter((0..1_100).map(|_| greedy.reserve(10_000)));
         drop(held);
+        let _more = Vec::from_iter((0..1_500).map(|_| greedy.reserve(10_000).unwrap()));
         assert!(modest.reserve(6 << 20).is_ok(), "A8");
         assert!(modest.reserve(9 << 20).is_err(), "I14");
     }
