@@ -439,7 +439,6 @@ impl Network {
         // Pongs that have waited for this acceptor's own disk say nothing about the leader.
         let own_sync = self.sync_times.if_slow(self.sync_times.own_report());
         trips.farthest_ms = trips.farthest_ms.saturating_sub(own_sync.as_millis() as u64);
-
         let syncs = self.acceptor_syncs(|sync| self.sync_times.if_slow(sync));
         let times = Timeouts::on_disks(self.file.tuning.election_timeout_ms, trips, syncs);
         if times != self.times {
