@@ -434,3 +434,22 @@ fn fill_with_zeros(found: &mut [KeyValue]) -> Option<()> {
     }
     Some(())
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::{Cluster, Options};
+
+    /// The test never yields, so the client's tasks don't run and no page can arrive.
+    #[tokio::test]
+    async fn i14_a_list_frees_its_buffer_while_it_waits_for_the_next_page() {
+        let client = Client::connect(Cluster::example((1, 1, 1), ""), Options::default());
+        let mut list = client.list(KeyRange::all());
+        list.buffered.reserve(10_000);
+
+        assert!(list.next().now_or_never().is_none());
+        assert_eq!(list.buffered.capacity(), 0, "I14: the empty buffer is kept");
+    }
+}
