@@ -33,7 +33,7 @@ const AFTER_HELP: &str = "Examples:\n  synod-server\n  synod-server --cluster cl
  name etcd, it takes etcd's flags instead: see --like-etcd --help.\n\nSIGTERM and SIGINT drain the \
  gateway, transfer leadership, and stop the roles. If one role's data is unusable, only that role \
  stops. Exit codes: 0 stopped as asked, 1 failed, 2 invalid configuration, 3 no role can run. After \
- 2 and 3, restarting won't help.";
+ 2 and 3, follow the error's advice before you restart it.";
 
 /// Synod's server: a host's acceptor, proposer, learner and gateway in one process
 #[derive(Debug, Parser)]

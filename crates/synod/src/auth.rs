@@ -48,8 +48,8 @@ pub(crate) enum User {
     Take { user: String, role: String },
     /// Set whether clients of gateways must log in
     ///
-    /// While this is off, every client that reaches a gateway has all permissions. First add the
-    /// user `root` with a password, and give it the role `root`.
+    /// While this is off, every client that a gateway admits without a user's certificate has all
+    /// permissions. First add the user `root` with a password, and give it the role `root`.
     Login { required: Switch },
 }
 

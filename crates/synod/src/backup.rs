@@ -46,7 +46,7 @@ pub(crate) struct Backup {
     #[arg(long)]
     force: bool,
     /// Treat FILE as a directory: write a backup with a new name into it, verify it, and then
-    /// delete all but the newest N
+    /// delete all but the newest N. A backup with a higher revision than the cluster's is kept
     #[arg(long, value_name = "N", conflicts_with = "force", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Back up the newest state of all learners that answer, and say how old it is: needs no
