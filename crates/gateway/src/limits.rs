@@ -106,6 +106,8 @@ pub(crate) struct CallerLimiter {
     reserved_bytes: AtomicUsize,
     /// The part of `reserved_bytes` that is in large reservations, such as those of uploads.
     large_bytes: AtomicUsize,
+    /// The part of `reserved_bytes` that the tenant's watches are charged.
+    watch_bytes: AtomicUsize,
     /// The sum of the tenant's [`CallOverhead`](memory_quota::CallOverhead)s.
     overhead_bytes: AtomicUsize,
     /// The number of the tenant's responses that hold part of the response budget.
@@ -175,6 +177,7 @@ impl Limiters {
             list_bytes: 0.into(),
             reserved_bytes: 0.into(),
             large_bytes: 0.into(),
+            watch_bytes: 0.into(),
             overhead_bytes: 0.into(),
             shares: 0.into(),
             scans: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_SCAN).clamp(2, 1 << 20)),
@@ -344,12 +347,16 @@ mod tests {
         let [greedy, modest] = tenants(MemoryGauge::new(Some(64 << 20)));
         let held = greedy.reserve(17 << 20).expect("something else has filled the memory");
         assert!(greedy.reserve(1 << 20).is_err(), "I14");
-        assert!(!greedy.empty_reservation().grow_for_watch(4_000), "I14");
+        assert!(!greedy.empty_reservation().grow_for_watch_response(4_000), "I14");
+        let first = greedy.reserve_watch(15_000).expect("A8: a busy tenant's first watch is refused");
+        assert!(greedy.reserve_watch(4_000).is_none(), "I14");
+        drop(first);
+        assert!(greedy.reserve_watch(4_000).is_some(), "A8: an ended watch still counts");
         let calls: Result<Vec<_>, _> = (0..100).map(|_| greedy.reserve(10_000)).collect();
         assert!(calls.is_ok(), "A8: a small request is refused");
         assert!(modest.reserve(6 << 20).is_err(), "I14");
-        assert!(modest.empty_reservation().grow_for_watch(4_000), "A8: the first watch is refused");
-        assert!(!modest.empty_reservation().grow_for_watch(100_000), "I14");
+        assert!(modest.reserve_watch(4_000).is_some(), "A8: the first watch is refused");
+        assert!(modest.reserve_watch(100_000).is_none(), "I14");
 
         // Neither small reservations nor finished requests count against a large request.
         let _small = Vec::from_iter((0..500).map(|_| modest.reserve(10_000).unwrap()));
@@ -363,12 +370,33 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn i14_the_watches_of_many_small_tenants_stop_when_the_memory_is_full() {
+        // The test's process is over its limit of 64 MiB.
+        let _ballast = std::hint::black_box(vec![1_u8; 64 << 20]);
+        let watch_all = |shared: &Arc<Limiters>| {
+            let tenants = (0..200).map(|name| shared.of(Caller::User(name.to_string())));
+            Vec::from_iter(tenants.flat_map(|it| (0..100).filter_map(move |_| it.reserve_watch(2_048))))
+        };
+        let roomy = Limiters::measured(&Tuning::default(), MemoryGauge::unmeasured(Some(64 << 20)));
+        assert_eq!(watch_all(&roomy).len(), 20_000, "A8: free memory is left unused");
+
+        // Each tenant gets eight watches. Further ones stop at a quarter of the memory, and that
+        // holds again after all watches have ended.
+        let full = Limiters::measured(&Tuning::default(), MemoryGauge::new(Some(64 << 20)));
+        for _ in 0..2 {
+            let count = watch_all(&full).len();
+            assert!((4_000..4_400).contains(&count), "I14: {count} watches");
+        }
+    }
+
+    #[test]
     fn a8_watches_that_fill_the_total_leave_room_for_their_tenants_requests() {
         for count in [2, 5, 30] {
             let shared = Limiters::new(&Tuning { held_bytes: 128 << 20, ..Tuning::default() }, 256 << 20);
             let tenants = Vec::from_iter((0..count).map(|name| shared.of(Caller::User(name.to_string()))));
-            let mut watches = Vec::from_iter(tenants.iter().map(CallerLimiter::empty_reservation));
-            while watches.iter_mut().map(|it| u32::from(it.grow_for_watch(2 << 10))).sum::<u32>() > 0 {}
+            let round = || Vec::from_iter(tenants.iter().filter_map(|it| it.reserve_watch(2 << 10)));
+            let _watches = Vec::from_iter(std::iter::repeat_with(round).take_while(|it| !it.is_empty()));
             assert!(
                 tenants.iter().all(|it| it.reserve(100_000).is_ok()),
                 "A8: {count} tenants are locked out"

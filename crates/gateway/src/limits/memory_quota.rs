@@ -27,6 +27,11 @@ pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
 /// The size of a [`CallOverhead`]. With `SMALL_MESSAGE_BYTES`, one covers a waiting put or get, and
 /// two cover a waiting list.
 const CALL_OVERHEAD_BYTES: usize = 3_500;
+/// A tenant's watches may be charged this much even if the process's memory is nearly full.
+const FEW_WATCHES_BYTES: usize = 16 << 10;
+/// A tenant that uses at most this much may queue watch responses even if the process's memory is
+/// nearly full.
+const FEW_RESPONSES_BYTES: usize = 64 << 10;
 
 /// Counts the tasks and library buffers of one RPC, from its arrival until this value is dropped.
 ///
@@ -72,6 +77,18 @@ pub(crate) struct Reservation {
     bytes: usize,
     /// A large response's share of the response budget.
     share: Option<Box<dyn Debug + Send + Sync>>,
+}
+
+/// The reservation of one watch, which also counts towards the sums of watches.
+#[derive(Debug)]
+pub(crate) struct WatchReservation(Reservation);
+
+impl Drop for WatchReservation {
+    fn drop(&mut self) {
+        let Reservation { limiter, bytes, .. } = &self.0;
+        limiter.watch_bytes.fetch_sub(*bytes, Relaxed);
+        limiter.shared.quota_total.remove_watch(*bytes);
+    }
 }
 
 /// Bytes that keep a reservation alive for as long as any slice of them is in use.
@@ -122,6 +139,19 @@ impl CallerLimiter {
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, EtcdError> {
         let mut reservation = self.empty_reservation();
         reservation.grow(bytes).map(|()| reservation)
+    }
+
+    /// Reserves the memory of a new watch, or returns `None` if there is no room for it.
+    pub(crate) fn reserve_watch(self: &Arc<Self>, bytes: usize) -> Option<WatchReservation> {
+        let is_assured = self.watch_bytes.load(Relaxed).saturating_add(bytes) <= FEW_WATCHES_BYTES;
+        let mut reservation = self.empty_reservation();
+        if !reservation.grow_for_watch(bytes, is_assured) {
+            return None;
+        }
+
+        self.watch_bytes.fetch_add(bytes, Relaxed);
+        self.shared.quota_total.add_watch(bytes);
+        Some(WatchReservation(reservation))
     }
 }
 
@@ -190,11 +220,17 @@ impl Reservation {
         Ok(())
     }
 
-    /// Reserves memory for a watch. Watches leave an eighth of the quota free, so that their tenant
-    /// can still send requests.
-    pub(crate) fn grow_for_watch(&mut self, bytes: usize) -> bool {
+    /// Reserves memory for a response in the queue of a watch stream.
+    pub(crate) fn grow_for_watch_response(&mut self, bytes: usize) -> bool {
         let tenant_bytes = self.limiter.reserved_bytes.load(Relaxed).saturating_add(bytes);
-        self.limiter.shared.quota_total.admits_watch(tenant_bytes)
+        self.grow_for_watch(bytes, tenant_bytes <= FEW_RESPONSES_BYTES)
+    }
+
+    /// Reserves memory for a watch or its response. Watches leave an eighth of the quota free, so
+    /// that their tenant can still send requests. `is_assured` waives the margins of the total.
+    fn grow_for_watch(&mut self, bytes: usize, is_assured: bool) -> bool {
+        let tenant_bytes = self.limiter.reserved_bytes.load(Relaxed).saturating_add(bytes);
+        (is_assured || self.limiter.shared.quota_total.admits_watch(tenant_bytes))
             && self.grow_within(bytes, self.limiter.shared.quota_bytes / 8 * 7)
     }
 

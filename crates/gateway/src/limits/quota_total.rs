@@ -26,8 +26,8 @@ const ASSURED_OVERHEAD_BYTES: usize = 512 << 10;
 /// A tenant may use this much for large requests even if the measured memory is nearly full. That
 /// is enough for a gRPC request of etcd's default maximum size.
 const SCARCE_BYTES: usize = 2 << 20;
-/// A tenant that uses at most this much may always create a watch.
-const FEW_WATCHES_BYTES: usize = 64 << 10;
+/// A watch takes about this many times the memory that it is charged.
+const WATCH_FACTOR: usize = 3;
 
 #[derive(Debug)]
 pub(super) struct QuotaTotal {
@@ -39,10 +39,13 @@ pub(super) struct QuotaTotal {
     unmeasured_steps: isize,
     gauge: MemoryGauge,
     limit_bytes: u64,
-    /// The latest measurement. It is repeated whenever the total grows by a step.
+    /// The latest measurement. It is repeated whenever the total or the watches grow by a step.
     used_bytes: AtomicU64,
     /// The sum of all tenants' large reservations.
     pub(super) large_bytes: AtomicUsize,
+    /// The sum of all tenants' watches. It is exact, whereas `steps` omits each tenant with less
+    /// than a step, and hundreds of those can fill the memory.
+    watch_bytes: AtomicUsize,
 }
 
 impl QuotaTotal {
@@ -57,6 +60,7 @@ impl QuotaTotal {
             limit_bytes,
             used_bytes: 0.into(),
             large_bytes: 0.into(),
+            watch_bytes: 0.into(),
         }
     }
 
@@ -80,18 +84,38 @@ impl QuotaTotal {
         // A JSON or compressed request is charged several times its size, but must work alone.
         own_bytes.saturating_add(more_bytes) <= SCARCE_BYTES
             || self.large_bytes.load(Relaxed).saturating_add(more_bytes) <= ASSURED_BYTES
+            || !self.is_large()
             || self.has_free(self.limit_bytes / 5)
     }
 
     /// Whether a tenant may grow to `tenant_bytes` for a watch. Watches last, so they stop short of
     /// each limit. Otherwise, their tenants could send no further request.
     pub(super) fn admits_watch(&self, tenant_bytes: usize) -> bool {
-        if tenant_bytes <= FEW_WATCHES_BYTES {
-            return true;
-        }
         let steps = self.steps.load(Relaxed) + (self.max_steps / 32).cast_signed();
+        let is_measured = self.is_large() || self.has_many_watches();
         self.fits(steps, tenant_bytes.saturating_add(tenant_bytes / 8))
-            && self.has_free(self.limit_bytes / 16)
+            && (!is_measured || self.has_free(self.limit_bytes / 16))
+    }
+
+    pub(super) fn add_watch(&self, bytes: usize) {
+        let before = self.watch_bytes.fetch_add(bytes, Relaxed);
+        if before / STEP_BYTES != (before + bytes) / STEP_BYTES && self.has_many_watches() {
+            self.measure();
+        }
+    }
+
+    pub(super) fn remove_watch(&self, bytes: usize) {
+        self.watch_bytes.fetch_sub(bytes, Relaxed);
+    }
+
+    /// Whether the tenants are charged more than a quarter of the process's memory.
+    fn is_large(&self) -> bool {
+        self.steps.load(Relaxed) > self.unmeasured_steps
+    }
+
+    /// Whether watches really take more than a quarter of the process's memory.
+    fn has_many_watches(&self) -> bool {
+        self.watch_bytes.load(Relaxed).saturating_mul(WATCH_FACTOR) as u64 > self.limit_bytes / 4
     }
 
     /// Adds the change to the total. Returns the new total if it has grown.
@@ -121,9 +145,7 @@ impl QuotaTotal {
     /// Whether the process has this much free memory. A refusal never rests on an old measurement.
     fn has_free(&self, bytes: u64) -> bool {
         let max_bytes = self.limit_bytes - bytes;
-        self.steps.load(Relaxed) <= self.unmeasured_steps
-            || self.used_bytes.load(Relaxed) <= max_bytes
-            || self.measure() <= max_bytes
+        self.used_bytes.load(Relaxed) <= max_bytes || self.measure() <= max_bytes
     }
 
     #[cold]
