@@ -10,6 +10,7 @@ use crate::fault::Shift;
 use crate::node::{Input, Running};
 use crate::node_indexes::OPERATOR;
 use crate::plan::{Plan, Us};
+use crate::slow_disks::avoids_slow_disks;
 use crate::story::Tracer;
 use crate::violation::{Check, check};
 use crate::world::World;
@@ -115,7 +116,8 @@ impl<T: Tracer> World<T> {
         })
     }
 
-    /// A proposer that doesn't lead, although its priority is higher than the leader's.
+    /// A proposer that doesn't lead, although its priority is higher than the leader's. One that
+    /// would have to wait for slow disks doesn't count, because I27 lets it hand over.
     fn overlooked(&self) -> Option<ProposerId> {
         let priority = |id: ProposerId| {
             let (file, edits) = self.nodes[self.index_of(id.into())].network()?.placement();
@@ -123,6 +125,9 @@ impl<T: Tracer> World<T> {
         };
         let leader = self.ballots.last()?.proposer;
         let members = &self.nodes[self.index_of(leader.into())].network()?.cluster().proposers;
-        members.keys().copied().find(|id| priority(*id) > priority(leader))
+        members
+            .keys()
+            .copied()
+            .find(|id| priority(*id) > priority(leader) && !avoids_slow_disks(self, *id, leader))
     }
 }

@@ -69,7 +69,7 @@ pub(crate) fn run<T: Tracer>(world: &mut World<T>) -> Check {
 }
 
 /// Whether slow disks delay the `old` leader far more than the `new` one, which is also quicker.
-fn avoids_slow_disks<T: Tracer>(world: &World<T>, old: ProposerId, new: ProposerId) -> bool {
+pub(crate) fn avoids_slow_disks<T: Tracer>(world: &World<T>, old: ProposerId, new: ProposerId) -> bool {
     let total_us = |leader: ProposerId| quorum_us(world, leader, world.slow_sync_us());
     let delay_us = |leader: ProposerId| total_us(leader) - quorum_us(world, leader, 0);
     delay_us(old) > 3 * delay_us(new) && total_us(old) > total_us(new)
