@@ -347,7 +347,7 @@ mod tests {
         let [greedy, modest] = tenants(MemoryGauge::new(Some(64 << 20)));
         let held = greedy.reserve(17 << 20).expect("something else has filled the memory");
         assert!(greedy.reserve(1 << 20).is_err(), "I14");
-        assert!(!greedy.empty_reservation().grow_for_watch_response(4_000), "I14");
+        assert!(greedy.empty_reservation().grow_for_watch(4_000), "A8: an event is delayed");
         let first = greedy.reserve_watch(15_000).expect("A8: a busy tenant's first watch is refused");
         assert!(greedy.reserve_watch(4_000).is_none(), "I14");
         drop(first);
@@ -381,13 +381,15 @@ mod tests {
         let roomy = Limiters::measured(&Tuning::default(), MemoryGauge::unmeasured(Some(64 << 20)));
         assert_eq!(watch_all(&roomy).len(), 20_000, "A8: free memory is left unused");
 
-        // Each tenant gets eight watches. Further ones stop at a quarter of the memory, and that
-        // holds again after all watches have ended.
+        // Each tenant gets eight watches, and further ones stop at a quarter of the memory.
         let full = Limiters::measured(&Tuning::default(), MemoryGauge::new(Some(64 << 20)));
-        for _ in 0..2 {
-            let count = watch_all(&full).len();
-            assert!((4_000..4_400).contains(&count), "I14: {count} watches");
-        }
+        let count = watch_all(&full).len();
+        assert!((4_000..4_400).contains(&count), "I14: {count} watches");
+
+        // Those watches have ended. As many new ones fit, although the memory still looks full.
+        let tenant = full.of(Caller::User("returning".into()));
+        let again = Vec::from_iter((0..20_000).map_while(|_| tenant.reserve_watch(2_048)));
+        assert_eq!(again.len(), count, "A8: ended watches can't be replaced");
     }
 
     #[test]

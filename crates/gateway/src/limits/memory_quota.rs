@@ -29,9 +29,6 @@ pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
 const CALL_OVERHEAD_BYTES: usize = 3_500;
 /// A tenant's watches may be charged this much even if the process's memory is nearly full.
 const FEW_WATCHES_BYTES: usize = 16 << 10;
-/// A tenant that uses at most this much may queue watch responses even if the process's memory is
-/// nearly full.
-const FEW_RESPONSES_BYTES: usize = 64 << 10;
 
 /// Counts the tasks and library buffers of one RPC, from its arrival until this value is dropped.
 ///
@@ -145,7 +142,8 @@ impl CallerLimiter {
     pub(crate) fn reserve_watch(self: &Arc<Self>, bytes: usize) -> Option<WatchReservation> {
         let is_assured = self.watch_bytes.load(Relaxed).saturating_add(bytes) <= FEW_WATCHES_BYTES;
         let mut reservation = self.empty_reservation();
-        if !reservation.grow_for_watch(bytes, is_assured) {
+        let has_memory = is_assured || self.shared.quota_total.has_memory_for_watch(bytes);
+        if !has_memory || !reservation.grow_for_watch(bytes) {
             return None;
         }
 
@@ -220,17 +218,11 @@ impl Reservation {
         Ok(())
     }
 
-    /// Reserves memory for a response in the queue of a watch stream.
-    pub(crate) fn grow_for_watch_response(&mut self, bytes: usize) -> bool {
-        let tenant_bytes = self.limiter.reserved_bytes.load(Relaxed).saturating_add(bytes);
-        self.grow_for_watch(bytes, tenant_bytes <= FEW_RESPONSES_BYTES)
-    }
-
     /// Reserves memory for a watch or its response. Watches leave an eighth of the quota free, so
-    /// that their tenant can still send requests. `is_assured` waives the margins of the total.
-    fn grow_for_watch(&mut self, bytes: usize, is_assured: bool) -> bool {
+    /// that their tenant can still send requests.
+    pub(crate) fn grow_for_watch(&mut self, bytes: usize) -> bool {
         let tenant_bytes = self.limiter.reserved_bytes.load(Relaxed).saturating_add(bytes);
-        (is_assured || self.limiter.shared.quota_total.admits_watch(tenant_bytes))
+        self.limiter.shared.quota_total.admits_watch(tenant_bytes)
             && self.grow_within(bytes, self.limiter.shared.quota_bytes / 8 * 7)
     }
 

@@ -46,6 +46,8 @@ pub(super) struct QuotaTotal {
     /// The sum of all tenants' watches. It is exact, whereas `steps` omits each tenant with less
     /// than a step, and hundreds of those can fill the memory.
     watch_bytes: AtomicUsize,
+    /// The highest value that `watch_bytes` has had.
+    peak_watch_bytes: AtomicUsize,
 }
 
 impl QuotaTotal {
@@ -61,6 +63,7 @@ impl QuotaTotal {
             used_bytes: 0.into(),
             large_bytes: 0.into(),
             watch_bytes: 0.into(),
+            peak_watch_bytes: 0.into(),
         }
     }
 
@@ -92,13 +95,23 @@ impl QuotaTotal {
     /// each limit. Otherwise, their tenants could send no further request.
     pub(super) fn admits_watch(&self, tenant_bytes: usize) -> bool {
         let steps = self.steps.load(Relaxed) + (self.max_steps / 32).cast_signed();
-        let is_measured = self.is_large() || self.has_many_watches();
         self.fits(steps, tenant_bytes.saturating_add(tenant_bytes / 8))
-            && (!is_measured || self.has_free(self.limit_bytes / 16))
+    }
+
+    /// Whether the measured memory has room for a new watch.
+    pub(super) fn has_memory_for_watch(&self, bytes: usize) -> bool {
+        // The allocator keeps the memory of ended watches for reuse, so the measurement counts it
+        // as used. Without this exception, clients that reconnect would lose their watches.
+        let watch_bytes = self.watch_bytes.load(Relaxed).saturating_add(bytes);
+        let replaces_ended_watch = watch_bytes <= self.peak_watch_bytes.load(Relaxed);
+
+        let is_measured = self.is_large() || self.has_many_watches();
+        replaces_ended_watch || !is_measured || self.has_free(self.limit_bytes / 16)
     }
 
     pub(super) fn add_watch(&self, bytes: usize) {
         let before = self.watch_bytes.fetch_add(bytes, Relaxed);
+        self.peak_watch_bytes.fetch_max(before + bytes, Relaxed);
         if before / STEP_BYTES != (before + bytes) / STEP_BYTES && self.has_many_watches() {
             self.measure();
         }

@@ -231,7 +231,7 @@ impl ResponseSender {
             fragments.iter().flatten().map(|it| it.head.encoded_len() + it.tail.len()).sum();
         let mut bytes = RESPONSE_OVERHEAD_BYTES + encoded_bytes;
         let mut reservation = charge.is_none().then(|| self.limiter.empty_reservation());
-        if reservation.as_mut().is_some_and(|reservation| !reservation.grow_for_watch_response(bytes)) {
+        if reservation.as_mut().is_some_and(|reservation| !reservation.grow_for_watch(bytes)) {
             // The quota is exhausted. Claim all of the queue's space, so that no other response is
             // queued until this one has been written.
             bytes = QUEUE_BYTES.get();
