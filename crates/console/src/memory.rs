@@ -15,6 +15,8 @@
 mod allocator;
 #[cfg(target_os = "linux")]
 mod linux;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod trimming;
 
 use synod_protocol::cluster::{Override, Settings};
 
@@ -78,6 +80,16 @@ impl MemoryGauge {
             return system.usage(self.given_bytes);
         }
         Usage { limit_bytes: self.given_bytes.unwrap_or(u64::MAX), used_bytes: 0 }
+    }
+
+    /// Makes glibc's allocator return freed memory to the kernel whenever the process is close to
+    /// its limit, until the future is dropped. Returns at once if there is nothing to measure.
+    #[doc(hidden)]
+    pub async fn release_freed_memory(self) {
+        #[cfg(all(target_os = "linux", target_env = "gnu"))]
+        if self.system.is_some() {
+            trimming::run(self).await;
+        }
     }
 }
 

@@ -5,7 +5,7 @@
  * services `files` and `dns` are built in, and read /etc/hosts and /etc/resolv.conf as usual. So the
  * program uses only those, as a static Go program does.
  *
- * build.rs compiles this file into static programs only. It is C because the workspace forbids
+ * build.rs compiles this file into static programs only. It is C because the workspace avoids
  * `unsafe`, and a constructor because it must run before any thread does. */
 
 #include <nss.h>

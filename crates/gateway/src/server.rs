@@ -119,6 +119,7 @@ pub struct Server {
     listeners: Mutex<Vec<(Port, Arc<PortPlan>)>>,
     membership: Arc<Membership>,
     memory: MemoryGauge,
+    /// The tasks that poll the cluster and the memory.
     poller: JoinSet<()>,
     workers: Vec<mpsc::UnboundedSender<Accepted>>,
     threads: Vec<thread::JoinHandle<()>>,
@@ -254,6 +255,7 @@ impl Server {
             server.spawn_worker(number, Arc::clone(&logins), Arc::clone(&exporter))?;
         }
         server.poller.spawn(host::inherit(async move { membership.run_poller().await }));
+        server.poller.spawn(server.memory.clone().release_freed_memory());
         Ok(server)
     }
 

@@ -100,8 +100,8 @@ impl QuotaTotal {
 
     /// Whether the measured memory has room for a new watch.
     pub(super) fn has_memory_for_watch(&self, bytes: usize) -> bool {
-        // The allocator keeps the memory of ended watches for reuse, so the measurement counts it
-        // as used. Without this exception, clients that reconnect would lose their watches.
+        // The memory of ended watches is measured as used until the allocator is trimmed, and under
+        // an rlimit even then. Without this exception, reconnecting clients would lose watches.
         let watch_bytes = self.watch_bytes.load(Relaxed).saturating_add(bytes);
         let replaces_ended_watch = watch_bytes <= self.peak_watch_bytes.load(Relaxed);
 

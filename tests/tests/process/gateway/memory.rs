@@ -17,7 +17,7 @@ use synod_gateway::api::etcdserverpb::{
 use synod_gateway::api::v3electionpb::LeaderRequest;
 use synod_gateway::api::v3lockpb::LockRequest;
 use synod_supervisor::resource_usage::ResourceUsage;
-use synod_tests::{Daemons, signal};
+use synod_tests::{Daemons, command, signal};
 
 use super::program::Gateway;
 use crate::backups::client;
@@ -263,4 +263,37 @@ async fn i14_uploads_that_wait_for_the_cluster_stay_within_the_quota() {
 
     let grown = resident_mib() - before;
     assert!(grown < 3 * 32, "I14: waiting uploads take {grown} MiB");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn i14_a_full_gateway_returns_the_memory_of_ended_watches() {
+    let daemons = cluster("gateway-ended-watches", 256 << 20).await;
+    let mut program = command("synod-gateway");
+    program.args(["--listen", "127.0.0.1:0", "--cluster"]).arg(&daemons.file);
+    let gateway = Gateway::spawn(program.env("SYNOD_MEMORY_BYTES", (128 << 20).to_string()));
+    let resident_mib = || ResourceUsage::of(gateway.process.id(), &daemons.folder).memory_bytes >> 20;
+
+    // These watches need more memory than the gateway has, so it refuses the last ones.
+    let connection = Connection::open(gateway.address()).await;
+    let mut stream = connection.call("/etcdserverpb.Watch/Watch", &[]).await;
+    for number in 0..30_000 {
+        let create = WatchCreateRequest { key: format!("k{number}").into(), ..Default::default() };
+        stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    }
+    let mut refused = 0;
+    for _ in 0..30_000 {
+        refused += usize::from(stream.next::<WatchResponse>().await.unwrap().unwrap().canceled);
+    }
+    assert!(refused > 0, "the memory isn't full");
+    let full_mib = resident_mib();
+
+    // Watches are refused at 120 MiB, and the gateway returns freed memory down to 96 MiB at least.
+    drop((stream, connection));
+    for _ in 0..600 {
+        if resident_mib() + 16 < full_mib {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    panic!("I14: {} of {full_mib} MiB are still resident", resident_mib());
 }
