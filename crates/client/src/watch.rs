@@ -248,7 +248,10 @@ impl Watch {
     /// ```
     pub async fn next_batch(&mut self, at_once: bool) -> Result<Vec<WatchEvent>, CallError> {
         self.is_start_fixed = true;
-        self.begin().await?;
+        if self.cursor.is_none() {
+            // Boxed, because a gateway keeps this future for each of thousands of idle watches.
+            Box::pin(self.begin()).await?;
+        }
         if !self.buffered.is_empty() {
             return Ok(std::mem::take(&mut self.buffered).into());
         }

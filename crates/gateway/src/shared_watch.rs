@@ -58,14 +58,19 @@ pub(crate) struct PollRegistry(Mutex<BTreeMap<Position, Weak<Poll>>>);
 /// A poll in flight. It is cancelled when the last watch leaves it.
 #[derive(Debug)]
 struct Poll {
-    /// The poll's result, once there are changes or an error.
-    outcome: watch::Receiver<Option<Outcome>>,
-    /// The learner has confirmed that nothing has changed up to this cursor. It is updated only
-    /// while there is no `outcome`.
-    progress: watch::Receiver<WatchCursor>,
+    state: watch::Receiver<PollState>,
     /// Makes the poll request a progress report from the learner.
     progress_request: Arc<Notify>,
     task: AbortHandle,
+}
+
+#[derive(Debug)]
+struct PollState {
+    /// The poll's result, once there are changes or an error.
+    outcome: Option<Outcome>,
+    /// The learner has confirmed that nothing has changed up to this cursor. It is updated only
+    /// while there is no `outcome`.
+    progress: WatchCursor,
 }
 
 type Outcome = Result<(Events, WatchCursor), CallError>;
@@ -105,16 +110,17 @@ impl PollRegistry {
         let poll = Arc::new_cyclic(|poll| {
             let registration =
                 Registration { registry: Arc::clone(self), position: position.clone(), poll: poll.clone() };
-            let (finish, outcome) = watch::channel(None);
-            let (report, progress) = watch::channel(position.cursor);
+            let (report, state) = watch::channel(PollState { outcome: None, progress: position.cursor });
             let progress_request = Arc::new(Notify::new());
             let requested = Arc::clone(&progress_request);
-            let task = host::spawn(async move {
-                let outcome = await_changes(&mut changes, &requested, report).await;
+            // Boxed, because tasks are aligned to cache lines, and glibc can't reuse a freed aligned
+            // block for the next poll's task. So each event leaves a hole of the task's size.
+            let task = host::spawn(Box::pin(async move {
+                let outcome = await_changes(&mut changes, &requested, &report).await;
                 drop(registration);
-                finish.send_replace(Some(outcome));
-            });
-            Poll { outcome, progress, progress_request, task: task.abort_handle() }
+                report.send_modify(|state| state.outcome = Some(outcome));
+            }));
+            Poll { state, progress_request, task: task.abort_handle() }
         });
 
         lock(&self.0).insert(position.clone(), Arc::downgrade(&poll));
@@ -123,11 +129,11 @@ impl PollRegistry {
 }
 
 /// Polls until there are changes. Whenever `progress_request` is notified, asks the learner for an
-/// immediate reply. If that reply has no changes, sends its cursor to `progress`.
+/// immediate reply. If that reply has no changes, reports its cursor as the progress.
 async fn await_changes(
     changes: &mut synod_client::Watch,
     progress_request: &Notify,
-    progress: watch::Sender<WatchCursor>,
+    report: &watch::Sender<PollState>,
 ) -> Outcome {
     loop {
         let events = tokio::select! {
@@ -139,7 +145,7 @@ async fn await_changes(
         if !events.is_empty() {
             return Ok((shared(events), cursor));
         }
-        progress.send_replace(cursor);
+        report.send_modify(|state| state.progress = cursor);
     }
 }
 
@@ -210,8 +216,8 @@ impl SharedWatch {
 
     /// Waits for changes. This is cancel-safe.
     pub(crate) async fn next_batch(&mut self) -> Result<Events, CallError> {
-        let mut outcome = self.join_poll()?.outcome.clone();
-        let outcome = outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
+        let mut state = self.join_poll()?.state.clone();
+        let outcome = state.wait_for(|it| it.outcome.is_some()).await.ok().and_then(|it| it.outcome.clone());
         self.poll = None;
         let (events, cursor) = outcome.unwrap_or(Err(Failure::Closed.into()))?;
         self.position.cursor = cursor;
@@ -230,15 +236,15 @@ impl SharedWatch {
             return Ok(shared(events));
         };
 
-        let mut progress = poll.progress.clone();
-        if *progress.borrow_and_update() <= self.position.cursor {
+        let mut state = poll.state.clone();
+        if state.borrow_and_update().progress <= self.position.cursor {
             poll.progress_request.notify_one();
-            if progress.changed().await.is_err() {
+            if state.changed().await.is_err() || state.borrow().outcome.is_some() {
                 // The poll has ended.
                 return self.next_batch().await;
             }
         }
-        self.position.cursor = self.position.cursor.max(*progress.borrow());
+        self.position.cursor = self.position.cursor.max(state.borrow().progress);
         Ok(Events::default())
     }
 

@@ -21,12 +21,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::channel::mpsc;
 use futures::future::join_all;
 use futures::{Stream, StreamExt, TryStreamExt};
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision};
 use synod_link::host;
 use synod_protocol::metamorphic::Cap;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::Status;
 
@@ -54,8 +55,11 @@ const ENDED_WATCH_BYTES: usize = 32;
 
 /// The session's side of a watch.
 struct WatchHandle {
-    commands: mpsc::Sender<WatcherCommand>,
+    /// It holds at most a `Resume` and the next `Pause`. Tokio's channel would take 1.3 kB more.
+    commands: mpsc::UnboundedSender<WatcherCommand>,
     task: AbortHandle,
+    /// Closes when the watcher has been dropped.
+    running: oneshot::Sender<()>,
     /// The revision after which it starts.
     after: Revision,
 }
@@ -169,7 +173,8 @@ impl WatchSession {
             for request in batch {
                 received.extend(request?.request_union);
             }
-            self.handle_requests(received).await?;
+            // Boxed, so that an idle stream's task is small.
+            Box::pin(self.handle_requests(received)).await?;
         }
         Ok(())
     }
@@ -232,7 +237,7 @@ impl WatchSession {
         for id in ids {
             match self.watchers.remove(&id) {
                 // No event may follow the response.
-                Some(watch) => watch.commands.closed().await,
+                Some(mut watch) => watch.running.closed().await,
                 None if self.ended.remove(&id) => {}
                 None => continue,
             }
@@ -320,17 +325,18 @@ impl WatchSession {
             create.start_revision = start_revision;
         }
 
-        let (commands, received) = mpsc::channel(1);
+        let (commands, received) = mpsc::unbounded();
+        let (running, is_running) = oneshot::channel();
         let (ctx, origin) = (Arc::clone(&self.ctx), self.origin.clone());
         let watcher = Watcher::new(id, create, keys, self.revision, ctx, origin, self.sender.clone());
         let after = watcher.after();
         let watch = Box::new(watcher).run(self.revision, received);
         let task = self.tasks.spawn(host::inherit(futures::FutureExt::map(watch, move |()| {
-            drop(reservation);
+            drop((reservation, is_running));
             id
         })));
         self.ended.remove(&id);
-        self.watchers.insert(id, WatchHandle { commands, task, after });
+        self.watchers.insert(id, WatchHandle { commands, task, running, after });
     }
 
     /// Where a watch goes on that began at the etcd from which the cluster was loaded, before that
@@ -414,7 +420,7 @@ impl WatchSession {
         loop {
             let paused = join_all(self.watchers.values().map(|watch| async {
                 let (reply, reached) = oneshot::channel();
-                watch.commands.send(WatcherCommand::Pause(up_to, reply)).await.ok()?;
+                watch.commands.unbounded_send(WatcherCommand::Pause(up_to, reply)).ok()?;
                 reached.await.ok()
             }));
             let farthest = paused.await.into_iter().flatten().max().unwrap_or(up_to);
@@ -426,6 +432,8 @@ impl WatchSession {
 
         self.revision = up_to;
         self.send_response(WatchResponse { watch_id: NO_WATCH_ID, ..WatchResponse::default() }).await;
-        join_all(self.watchers.values().map(|watch| watch.commands.send(WatcherCommand::Resume))).await;
+        for watch in self.watchers.values() {
+            let _ended = watch.commands.unbounded_send(WatcherCommand::Resume);
+        }
     }
 }

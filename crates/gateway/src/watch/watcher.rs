@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::channel::mpsc;
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision, WatchEvent};
 use synod_link::host;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::selection::OldValues;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
@@ -152,7 +154,7 @@ impl Watcher {
     pub(super) async fn run(
         mut self: Box<Self>,
         now: Revision,
-        mut commands: mpsc::Receiver<WatcherCommand>,
+        mut commands: mpsc::UnboundedReceiver<WatcherCommand>,
     ) {
         if Box::pin(self.catch_up(now)).await.is_err() {
             return;
@@ -162,7 +164,7 @@ impl Watcher {
         loop {
             let result = tokio::select! {
                 biased;
-                command = commands.recv() => match command {
+                command = commands.next() => match command {
                     Some(WatcherCommand::Pause(up_to, reply)) => {
                         is_paused = true;
                         let result = Box::pin(self.advance_to(up_to)).await;

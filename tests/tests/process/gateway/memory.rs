@@ -276,21 +276,22 @@ async fn i14_a_full_gateway_returns_the_memory_of_ended_watches() {
     // These watches need more memory than the gateway has, so it refuses the last ones.
     let connection = Connection::open(gateway.address()).await;
     let mut stream = connection.call("/etcdserverpb.Watch/Watch", &[]).await;
-    for number in 0..30_000 {
+    for number in 0..45_000 {
         let create = WatchCreateRequest { key: format!("k{number}").into(), ..Default::default() };
         stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
     }
     let mut refused = 0;
-    for _ in 0..30_000 {
+    for _ in 0..45_000 {
         refused += usize::from(stream.next::<WatchResponse>().await.unwrap().unwrap().canceled);
     }
     assert!(refused > 0, "the memory isn't full");
     let full_mib = resident_mib();
+    assert!(full_mib >= 112, "watches are refused at {full_mib} MiB");
 
-    // Watches are refused at 120 MiB, and the gateway returns freed memory down to 96 MiB at least.
+    // Watches are refused at 112 MiB, and the gateway returns freed memory down to 96 MiB at least.
     drop((stream, connection));
     for _ in 0..600 {
-        if resident_mib() + 16 < full_mib {
+        if resident_mib() + 12 < full_mib {
             return;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
