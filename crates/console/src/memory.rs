@@ -82,6 +82,24 @@ impl MemoryGauge {
         Usage { limit_bytes: self.given_bytes.unwrap_or(u64::MAX), used_bytes: 0 }
     }
 
+    /// Returns the resident memory. Unlike an rlimit, it doesn't count the memory that the allocator
+    /// has returned to the kernel and can use again.
+    #[doc(hidden)]
+    pub fn resident_bytes(&self) -> u64 {
+        #[cfg(target_os = "linux")]
+        if let Some(system) = &self.system {
+            return system.usage(Some(u64::MAX)).used_bytes;
+        }
+        0
+    }
+
+    /// Tells [`release_freed_memory`](Self::release_freed_memory) that something waits for it.
+    #[doc(hidden)]
+    pub fn hasten_release(&self) {
+        #[cfg(all(target_os = "linux", target_env = "gnu"))]
+        trimming::hasten();
+    }
+
     /// Makes glibc's allocator return freed memory to the kernel whenever the process is close to
     /// its limit, until the future is dropped. Returns at once if there is nothing to measure.
     #[doc(hidden)]

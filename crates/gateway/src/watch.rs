@@ -312,7 +312,7 @@ impl WatchSession {
         let bytes = SMALL_MESSAGE_BYTES + 3 * (create.key.len() + create.range_end.len());
         // Schedule before any refusal, or repeated refused requests would escape fair scheduling.
         self.ctx.limiter.take_turn(bytes).await;
-        let Some(reservation) = self.ctx.limiter.reserve_watch(bytes) else {
+        let Some(reservation) = self.ctx.limiter.reserve_watch(bytes).await else {
             return self.refuse(cancel_reason(&self.ctx, &self.origin, EtcdError::MemoryQuota)).await;
         };
         if let Some(reason) = self.reason(id, &create, &keys, is_restricted).await {

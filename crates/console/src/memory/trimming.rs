@@ -7,6 +7,8 @@
 //! malloc_trim(3) releases the free pages of all arenas. It locks each arena meanwhile, so it runs
 //! only when memory is scarce, and for a bounded share of the time.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -17,12 +19,17 @@ use super::{MemoryGauge, Usage};
 const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
-/// While the process grows, the pause after a trim is this many times as long as the trim took.
+/// While the process grows or waits for memory, the pause after a trim is this many times as long
+/// as the trim took.
 const GROWING_PAUSE_FACTOR: u32 = 5;
 /// The same factor for a process that doesn't grow. It may still have freed memory meanwhile.
 const STEADY_PAUSE_FACTOR: u32 = 200;
 /// Limits the pause after a trim that was slow only because the machine was busy.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
+
+/// Whether something has waited for a trim since the latest one began. Like the allocator, this
+/// belongs to the whole process.
+static IS_AWAITED: AtomicBool = AtomicBool::new(false);
 
 /// The outcome of the latest trim.
 struct Trim {
@@ -38,10 +45,14 @@ fn headroom_bytes(usage: Usage) -> u64 {
     (usage.limit_bytes / 4 * 3).saturating_sub(usage.used_bytes)
 }
 
-fn is_due(usage: Usage, latest: Option<&Trim>) -> bool {
+pub(super) fn hasten() {
+    IS_AWAITED.store(true, Relaxed);
+}
+
+fn is_due(usage: Usage, latest: Option<&Trim>, is_awaited: bool) -> bool {
     let has_paused = |trim: &Trim| {
         let has_grown = usage.used_bytes.saturating_sub(trim.used_bytes) >= usage.limit_bytes / 32;
-        let factor = if has_grown { GROWING_PAUSE_FACTOR } else { STEADY_PAUSE_FACTOR };
+        let factor = if has_grown || is_awaited { GROWING_PAUSE_FACTOR } else { STEADY_PAUSE_FACTOR };
         trim.ended_at.elapsed() >= (trim.duration * factor).min(MAX_PAUSE)
     };
     headroom_bytes(usage) == 0 && latest.is_none_or(has_paused)
@@ -59,7 +70,8 @@ pub(super) async fn run(mut gauge: MemoryGauge) {
         }
 
         let usage = gauge.usage();
-        if is_due(usage, latest.as_ref()) {
+        if is_due(usage, latest.as_ref(), IS_AWAITED.load(Relaxed)) {
+            IS_AWAITED.store(false, Relaxed);
             let began_at = Instant::now();
             // This fails only while the runtime shuts down.
             let _ = tokio::task::spawn_blocking(trim).await;
@@ -85,20 +97,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_nearly_full_process_is_trimmed_and_more_often_while_it_grows() {
         let usage = |used_bytes| Usage { limit_bytes: 1_000, used_bytes };
-        assert!(!is_due(usage(740), None) && is_due(usage(760), None));
-        assert!(!is_due(Usage { limit_bytes: u64::MAX, used_bytes: 1 << 40 }, None));
+        assert!(!is_due(usage(740), None, true) && is_due(usage(760), None, false));
+        assert!(!is_due(Usage { limit_bytes: u64::MAX, used_bytes: 1 << 40 }, None, false));
 
         let trim = Trim { ended_at: Instant::now(), duration: Duration::from_millis(10), used_bytes: 800 };
-        let due = || [700, 810, 850].map(|used_bytes| is_due(usage(used_bytes), Some(&trim)));
+        let due = || [700, 810, 850].map(|used_bytes| is_due(usage(used_bytes), Some(&trim), false));
         assert_eq!(due(), [false, false, false]);
         sleep(Duration::from_millis(100)).await;
         assert_eq!(due(), [false, false, true]);
+        assert!(is_due(usage(810), Some(&trim), true), "a waiting watch doesn't hasten the trim");
         sleep(Duration::from_secs(2)).await;
         assert_eq!(due(), [false, true, true]);
 
         let slow = Trim { ended_at: Instant::now(), duration: Duration::from_secs(60), used_bytes: 800 };
         sleep(MAX_PAUSE).await;
-        assert!(is_due(usage(800), Some(&slow)));
+        assert!(is_due(usage(800), Some(&slow), false));
     }
 
     #[tokio::test(start_paused = true)]

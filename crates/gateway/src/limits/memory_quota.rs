@@ -139,10 +139,10 @@ impl CallerLimiter {
     }
 
     /// Reserves the memory of a new watch, or returns `None` if there is no room for it.
-    pub(crate) fn reserve_watch(self: &Arc<Self>, bytes: usize) -> Option<WatchReservation> {
+    pub(crate) async fn reserve_watch(self: &Arc<Self>, bytes: usize) -> Option<WatchReservation> {
         let is_assured = self.watch_bytes.load(Relaxed).saturating_add(bytes) <= FEW_WATCHES_BYTES;
         let mut reservation = self.empty_reservation();
-        let has_memory = is_assured || self.shared.quota_total.has_memory_for_watch(bytes);
+        let has_memory = is_assured || self.shared.quota_total.finds_memory_for_watch(bytes).await;
         if !has_memory || !reservation.grow_for_watch(bytes) {
             return None;
         }
@@ -186,9 +186,9 @@ impl Reservation {
     fn set_bytes(&mut self, bytes: usize) {
         let (before, after) = (large_part(self.bytes), large_part(bytes));
         if before != after {
-            for sum in [&self.limiter.large_bytes, &self.limiter.shared.quota_total.large_bytes] {
-                sum.fetch_add(after.wrapping_sub(before), Relaxed);
-            }
+            let change = after.wrapping_sub(before);
+            let own_bytes = self.limiter.large_bytes.fetch_add(change, Relaxed);
+            self.limiter.shared.quota_total.record_large(own_bytes, own_bytes.wrapping_add(change));
         }
         self.bytes = bytes;
     }

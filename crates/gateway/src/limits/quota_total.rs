@@ -6,14 +6,19 @@
 //! size, for the tenants that use at most a quarter of the limit.
 //!
 //! A count of bytes can't allow for the allocator's waste, or for a store in the same process. So
-//! when the tenants use a quarter of the process's memory, that memory is measured too. As it
-//! fills, large requests are refused first, and new watches later. The measurement never refuses a
-//! small request, such as a lease renewal.
+//! when the tenants use much of the process's memory, the [free memory](super::free_memory) is
+//! measured too. As it shrinks, fewer large responses are sent at once. Then large requests, new
+//! watches and further waiting requests are refused. The measurement never refuses a tenant's first
+//! few requests or watches, so lease renewals go on.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicIsize, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicIsize, AtomicUsize};
+use std::time::Duration;
 
 use synod_console::memory::MemoryGauge;
+use tokio::time::{Instant, sleep};
+
+use super::free_memory::FreeMemory;
 
 /// The unit in which a tenant's memory is added to the total. It is so large that small requests
 /// rarely change the total, which all threads share.
@@ -27,41 +32,73 @@ const ASSURED_OVERHEAD_BYTES: usize = 512 << 10;
 /// is enough for a gRPC request of etcd's default maximum size.
 const SCARCE_BYTES: usize = 2 << 20;
 /// A watch takes about this many times the memory that it is charged.
-const WATCH_FACTOR: usize = 3;
+const WATCH_FACTOR: usize = 2;
+
+/// A tenant with several large requests, or many thousands of waiting ones, must leave this
+/// fraction of the memory free: a fifth. Such requests take more memory while they are served.
+const BUSY_MARGIN: u64 = 5;
+/// The same for a tenant's first large request.
+const UPLOAD_MARGIN: u64 = 8;
+/// The same for the waiting requests of modest tenants, and for watches.
+const LAST_MARGIN: u64 = 16;
+
+/// How long a watch waits for the memory of ended watches, and how often it checks meanwhile.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A sum over all tenants, in units of `STEP_BYTES`. It can be negative for a moment, because
+/// threads may report their changes out of order.
+#[derive(Debug, Default)]
+struct Steps(AtomicIsize);
+
+impl Steps {
+    /// Records a change of one tenant's bytes. Returns the new sum if it has grown.
+    #[inline]
+    fn add(&self, before: usize, after: usize) -> Option<isize> {
+        let change = (after / STEP_BYTES).cast_signed() - (before / STEP_BYTES).cast_signed();
+        if change == 0 {
+            return None;
+        }
+
+        let steps = self.0.fetch_add(change, Relaxed) + change;
+        (change > 0).then_some(steps)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.0.load(Relaxed).max(0).cast_unsigned() as u64 * STEP_BYTES as u64
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct QuotaTotal {
+    /// The limit of `reserved`, and separately that of `overhead`.
     max_steps: usize,
-    /// It can be negative for a moment, because threads may report their changes out of order.
-    steps: AtomicIsize,
-    /// The memory is measured only above this number of steps. Below it, refusing requests would
-    /// free too little.
-    unmeasured_steps: isize,
-    gauge: MemoryGauge,
-    limit_bytes: u64,
-    /// The latest measurement. It is repeated whenever the total or the watches grow by a step.
-    used_bytes: AtomicU64,
+    reserved: Steps,
+    overhead: Steps,
+    /// Measured whenever the sums or the watches grow by a step.
+    free: FreeMemory,
     /// The sum of all tenants' large reservations.
-    pub(super) large_bytes: AtomicUsize,
-    /// The sum of all tenants' watches. It is exact, whereas `steps` omits each tenant with less
+    large_bytes: AtomicUsize,
+    /// Like `large_bytes`, but each tenant adds at most `SCARCE_BYTES`.
+    scarce_bytes: AtomicUsize,
+    /// The sum of all tenants' watches. It is exact, whereas `reserved` omits each tenant with less
     /// than a step, and hundreds of those can fill the memory.
     watch_bytes: AtomicUsize,
-    /// The highest value that `watch_bytes` has had.
+    /// The highest value of `watch_bytes` whose memory the allocator may still keep.
     peak_watch_bytes: AtomicUsize,
 }
 
 impl QuotaTotal {
     pub(super) fn new(gauge: MemoryGauge, quota_bytes: usize) -> QuotaTotal {
-        let limit_bytes = gauge.usage().limit_bytes;
-        let memory_bytes = usize::try_from(limit_bytes).unwrap_or(usize::MAX);
+        let free = FreeMemory::new(gauge);
+        let memory_bytes = usize::try_from(free.limit_bytes).unwrap_or(usize::MAX);
         QuotaTotal {
             max_steps: (memory_bytes / 2).max(quota_bytes) / STEP_BYTES,
-            steps: 0.into(),
-            unmeasured_steps: (memory_bytes / 4 / STEP_BYTES).cast_signed(),
-            gauge,
-            limit_bytes,
-            used_bytes: 0.into(),
+            reserved: Steps::default(),
+            overhead: Steps::default(),
+            free,
             large_bytes: 0.into(),
+            scarce_bytes: 0.into(),
             watch_bytes: 0.into(),
             peak_watch_bytes: 0.into(),
         }
@@ -70,50 +107,84 @@ impl QuotaTotal {
     /// Records a change of one tenant's memory. Returns false if it has grown beyond the limit.
     #[inline]
     pub(super) fn record(&self, before: usize, after: usize) -> bool {
-        self.add(before, after).is_none_or(|steps| self.fits(steps, after))
+        let Some(steps) = self.reserved.add(before, after) else { return true };
+        if self.is_measured() {
+            self.free.measure();
+        }
+        self.fits(steps, after)
     }
 
-    /// Like `record`, for the overhead of a tenant's RPCs. It may use only half of the reserve,
+    /// Like `record`, for the overhead of a tenant's RPCs. Its reserve is only half as large,
     /// because the RPCs also need memory for their responses.
     #[inline]
     pub(super) fn record_overhead(&self, before: usize, after: usize) -> bool {
-        let fits = |steps| steps <= self.max_steps_for(after, self.max_steps / 4);
-        self.add(before, after).is_none_or(fits) || after <= ASSURED_OVERHEAD_BYTES
+        let Some(steps) = self.overhead.add(before, after) else { return true };
+        after <= ASSURED_OVERHEAD_BYTES
+            || (steps <= self.max_steps_for(after, self.max_steps / 4) && self.has_memory_for_calls(after))
     }
 
-    /// Whether a tenant whose large requests have `own_bytes` may add `more_bytes`. A fifth of the
-    /// memory must be free, because such requests leave much waste in the allocator.
+    /// Records a change of one tenant's large reservations.
+    pub(super) fn record_large(&self, before: usize, after: usize) {
+        self.large_bytes.fetch_add(after.wrapping_sub(before), Relaxed);
+        self.scarce_bytes.fetch_add(after.min(SCARCE_BYTES).wrapping_sub(before.min(SCARCE_BYTES)), Relaxed);
+    }
+
+    /// Whether a tenant whose large requests have `own_bytes` may add `more_bytes`.
     pub(super) fn admits_upload(&self, own_bytes: usize, more_bytes: usize) -> bool {
+        let is_assured = |sum: &AtomicUsize| sum.load(Relaxed).saturating_add(more_bytes) <= ASSURED_BYTES;
         // A JSON or compressed request is charged several times its size, but must work alone.
-        own_bytes.saturating_add(more_bytes) <= SCARCE_BYTES
-            || self.large_bytes.load(Relaxed).saturating_add(more_bytes) <= ASSURED_BYTES
-            || !self.is_large()
-            || self.has_free(self.limit_bytes / 5)
+        if is_assured(&self.large_bytes) || !self.is_measured() {
+            return true;
+        }
+
+        if own_bytes.saturating_add(more_bytes) > SCARCE_BYTES {
+            return self.free.has_fraction(BUSY_MARGIN);
+        }
+        is_assured(&self.scarce_bytes) || self.free.has_fraction(UPLOAD_MARGIN)
     }
 
     /// Whether a tenant may grow to `tenant_bytes` for a watch. Watches last, so they stop short of
     /// each limit. Otherwise, their tenants could send no further request.
     pub(super) fn admits_watch(&self, tenant_bytes: usize) -> bool {
-        let steps = self.steps.load(Relaxed) + (self.max_steps / 32).cast_signed();
+        let steps = self.reserved.0.load(Relaxed) + (self.max_steps / 32).cast_signed();
         self.fits(steps, tenant_bytes.saturating_add(tenant_bytes / 8))
     }
 
     /// Whether the measured memory has room for a new watch.
-    pub(super) fn has_memory_for_watch(&self, bytes: usize) -> bool {
-        // The memory of ended watches is measured as used until the allocator is trimmed, and under
-        // an rlimit even then. Without this exception, reconnecting clients would lose watches.
-        let watch_bytes = self.watch_bytes.load(Relaxed).saturating_add(bytes);
-        let replaces_ended_watch = watch_bytes <= self.peak_watch_bytes.load(Relaxed);
+    ///
+    /// The memory of ended watches looks used until the allocator returns it. A watch that replaces
+    /// one of them waits for that, because etcd's clients don't retry a refused watch.
+    pub(super) async fn finds_memory_for_watch(&self, bytes: usize) -> bool {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            // Each watch also leaves about 1 kB free, which it takes with its first event.
+            let watch_bytes = self.watch_bytes.load(Relaxed);
+            let margin_bytes = self.free.limit_bytes / LAST_MARGIN + watch_bytes as u64 / 2;
+            if !self.is_measured_for_watches() || self.free.has_bytes(margin_bytes) {
+                return true;
+            }
 
-        let is_measured = self.is_large() || self.has_many_watches();
-        replaces_ended_watch || !is_measured || self.has_free(self.limit_bytes / 16)
+            if watch_bytes.saturating_add(bytes) > self.peak_watch_bytes.load(Relaxed) {
+                return false;
+            }
+            if self.free.has_reusable_fraction(LAST_MARGIN) {
+                return true;
+            }
+
+            if Instant::now() < deadline {
+                sleep(RELEASE_POLL_INTERVAL).await;
+            } else {
+                // Something else has taken that memory, so later watches need not wait for it.
+                self.peak_watch_bytes.store(watch_bytes, Relaxed);
+            }
+        }
     }
 
     pub(super) fn add_watch(&self, bytes: usize) {
         let before = self.watch_bytes.fetch_add(bytes, Relaxed);
         self.peak_watch_bytes.fetch_max(before + bytes, Relaxed);
-        if before / STEP_BYTES != (before + bytes) / STEP_BYTES && self.has_many_watches() {
-            self.measure();
+        if before / STEP_BYTES != (before + bytes) / STEP_BYTES && self.is_measured_for_watches() {
+            self.free.measure();
         }
     }
 
@@ -121,29 +192,38 @@ impl QuotaTotal {
         self.watch_bytes.fetch_sub(bytes, Relaxed);
     }
 
-    /// Whether the tenants are charged more than a quarter of the process's memory.
-    fn is_large(&self) -> bool {
-        self.steps.load(Relaxed) > self.unmeasured_steps
+    /// The most data that one queue of large responses should hold. With its encoded copy, that is
+    /// a quarter of the free memory.
+    pub(super) fn max_response_bytes(&self) -> usize {
+        if !self.is_measured() {
+            return usize::MAX;
+        }
+        usize::try_from(self.free.recent_bytes() / 8).unwrap_or(usize::MAX)
     }
 
-    /// Whether watches really take more than a quarter of the process's memory.
-    fn has_many_watches(&self) -> bool {
-        self.watch_bytes.load(Relaxed).saturating_mul(WATCH_FACTOR) as u64 > self.limit_bytes / 4
+    /// Whether the measured memory has room for more RPCs of a tenant whose overhead has grown to
+    /// `tenant_bytes`. As long as there are few RPCs, refusing some would free too little.
+    fn has_memory_for_calls(&self, tenant_bytes: usize) -> bool {
+        let margin = if self.is_modest(tenant_bytes) { LAST_MARGIN } else { BUSY_MARGIN };
+        self.overhead.bytes() <= self.free.limit_bytes / 32
+            || self.free.measure() >= self.free.limit_bytes / margin
     }
 
-    /// Adds the change to the total. Returns the new total if it has grown.
-    #[inline]
-    fn add(&self, before: usize, after: usize) -> Option<isize> {
-        let change = (after / STEP_BYTES).cast_signed() - (before / STEP_BYTES).cast_signed();
-        if change == 0 {
-            return None;
-        }
+    /// Whether requests or watches take more than a quarter of the process's memory. Below that,
+    /// limiting them would free too little.
+    fn is_measured(&self) -> bool {
+        let charged_bytes = self.reserved.bytes() + self.overhead.bytes();
+        charged_bytes > self.free.limit_bytes / 4 || self.are_many(&self.watch_bytes)
+    }
 
-        let steps = self.steps.fetch_add(change, Relaxed) + change;
-        if change > 0 && steps > self.unmeasured_steps {
-            self.measure();
-        }
-        (change > 0).then_some(steps)
+    /// Like `is_measured`, but ended watches count too, because their memory may still be resident.
+    fn is_measured_for_watches(&self) -> bool {
+        self.is_measured() || self.are_many(&self.peak_watch_bytes)
+    }
+
+    /// Whether watches with this charge really take more than a quarter of the process's memory.
+    fn are_many(&self, watch_bytes: &AtomicUsize) -> bool {
+        watch_bytes.load(Relaxed).saturating_mul(WATCH_FACTOR) as u64 > self.free.limit_bytes / 4
     }
 
     fn fits(&self, steps: isize, tenant_bytes: usize) -> bool {
@@ -151,20 +231,128 @@ impl QuotaTotal {
     }
 
     fn max_steps_for(&self, tenant_bytes: usize, reserve_steps: usize) -> isize {
-        let is_modest = tenant_bytes / STEP_BYTES <= self.max_steps / 4;
-        (self.max_steps + if is_modest { reserve_steps } else { 0 }).cast_signed()
+        (self.max_steps + if self.is_modest(tenant_bytes) { reserve_steps } else { 0 }).cast_signed()
     }
 
-    /// Whether the process has this much free memory. A refusal never rests on an old measurement.
-    fn has_free(&self, bytes: u64) -> bool {
-        let max_bytes = self.limit_bytes - bytes;
-        self.used_bytes.load(Relaxed) <= max_bytes || self.measure() <= max_bytes
+    fn is_modest(&self, tenant_bytes: usize) -> bool {
+        tenant_bytes / STEP_BYTES <= self.max_steps / 4
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::Arc;
+
+    use futures::FutureExt;
+    use synod_protocol::tuning::Tuning;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::limits::memory_quota::{CallOverhead, WatchReservation};
+    use crate::limits::response_budget::Share;
+    use crate::limits::{Caller, CallerLimiter, Limiters};
+
+    /// The tenants of a gateway with 256 MiB.
+    fn tenants<const N: usize>() -> [Arc<CallerLimiter>; N] {
+        let shared = Limiters::new(&Tuning { held_bytes: 128 << 20, ..Tuning::default() }, 256 << 20);
+        std::array::from_fn(|name| shared.of(Caller::User(name.to_string())))
     }
 
-    #[cold]
-    fn measure(&self) -> u64 {
-        let used_bytes = self.gauge.usage().used_bytes;
-        self.used_bytes.store(used_bytes, Relaxed);
-        used_bytes
+    fn set_used_mib(tenant: &CallerLimiter, mib: u64) {
+        let free = &tenant.shared.quota_total.free;
+        free.ballast_bytes.store(mib << 20, Relaxed);
+        free.measure();
+    }
+
+    /// Up to `count` watches, as long as they are admitted without waiting.
+    fn watches(tenant: &Arc<CallerLimiter>, count: usize) -> Vec<WatchReservation> {
+        (0..count).map_while(|_| tenant.reserve_watch(2_048).now_or_never().flatten()).collect()
+    }
+
+    fn calls(tenant: &Arc<CallerLimiter>) -> Vec<CallOverhead> {
+        (0..100_000).map_while(|_| CallOverhead::of(tenant).ok()).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn i14_watches_that_replace_ended_ones_wait_for_their_memory() {
+        let [tenant] = tenants();
+        let first = watches(&tenant, 30_000);
+        set_used_mib(&tenant, 215);
+        assert!(watches(&tenant, 1).is_empty(), "I14: watches leave no memory for their events");
+
+        drop(first);
+        assert_eq!(watches(&tenant, 40_000).len(), 30_000, "A8: ended watches can't be replaced");
+
+        set_used_mib(&tenant, 245);
+        let few = watches(&tenant, 30_000);
+        assert_eq!(few.len(), 8, "I14: watches are added to the memory of ended ones");
+        let mut next = pin!(tenant.reserve_watch(2_048));
+        assert!(timeout(RELEASE_TIMEOUT / 2, &mut next).await.is_err(), "A8: the watch doesn't wait");
+        set_used_mib(&tenant, 100);
+        assert!(next.await.is_some(), "A8");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_one_watch_waits_for_memory_that_is_not_released() {
+        let [tenant] = tenants();
+        let mut held = watches(&tenant, 30_000);
+        held.truncate(20_000);
+        set_used_mib(&tenant, 245);
+        assert!(tenant.reserve_watch(2_048).await.is_none(), "I14");
+        assert!(tenant.reserve_watch(2_048).now_or_never().expect("the next watch waits too").is_none());
+
+        // A few watches aren't the reason for the shortage, so they are served.
+        held.truncate(100);
+        assert!(tenant.reserve_watch(2_048).await.is_some(), "A8");
+        assert_eq!(watches(&tenant, 1_000).len(), 1_000, "A8");
+    }
+
+    #[test]
+    fn i14_waiting_calls_stop_when_something_else_fills_the_memory() {
+        let [greedy, modest] = tenants();
+        let _messages = greedy.reserve(35_000 * 2_048).unwrap();
+        assert!(calls(&greedy).len() > 35_000, "A8: free memory is left unused");
+
+        set_used_mib(&greedy, 230);
+        let held = calls(&greedy);
+        assert_eq!(held.len() / 1_000, 9, "I14");
+        assert_eq!(calls(&modest).len() / 1_000, 9, "A8");
+
+        set_used_mib(&greedy, 250);
+        assert_eq!(calls(&modest).len() / 100, 1, "I14");
+        drop(held);
+        assert_eq!(calls(&modest).len() / 1_000, 2, "A8: thousands of calls must fit");
+    }
+
+    #[test]
+    fn i14_only_a_few_tenants_upload_at_once_while_the_memory_is_full() {
+        let all = tenants::<100>();
+        let uploads = || all.iter().filter_map(|it| it.reserve(1 << 20).ok()).collect::<Vec<_>>().len();
+        let _watches = watches(&all[0], 30_000);
+        set_used_mib(&all[0], 215);
+        assert_eq!(uploads(), 100, "A8: free memory is left unused");
+
+        set_used_mib(&all[0], 230);
+        assert_eq!([uploads(), uploads()], [8, 8], "I14");
+    }
+
+    #[tokio::test]
+    async fn i14_fewer_large_responses_are_sent_at_once_while_the_memory_is_full() {
+        let [watcher, reader] = tenants();
+        let responses = || {
+            let take = |_| {
+                let mut share = Share::new(&reader);
+                share.add_result(100 << 10).ok().map(|()| share)
+            };
+            (0..1_000).map_while(take).collect::<Vec<_>>().len()
+        };
+        set_used_mib(&watcher, 232);
+        assert!(responses() > 200, "A8: a large store limits the responses");
+
+        let _watches = watches(&watcher, 30_000);
+        assert_eq!(responses(), 31, "I14");
+        set_used_mib(&watcher, 256);
+        assert_eq!(responses(), 4, "A8: responses stop");
     }
 }
