@@ -82,8 +82,8 @@ impl MemoryGauge {
         Usage { limit_bytes: self.given_bytes.unwrap_or(u64::MAX), used_bytes: 0 }
     }
 
-    /// Returns the resident memory. Unlike an rlimit, it doesn't count the memory that the allocator
-    /// has returned to the kernel and can use again.
+    /// Returns the resident memory. Unlike an rlimit, it doesn't count the memory that the
+    /// allocator has returned to the kernel and can use again.
     #[doc(hidden)]
     pub fn resident_bytes(&self) -> u64 {
         #[cfg(target_os = "linux")]

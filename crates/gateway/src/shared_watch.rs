@@ -113,8 +113,8 @@ impl PollRegistry {
             let (report, state) = watch::channel(PollState { outcome: None, progress: position.cursor });
             let progress_request = Arc::new(Notify::new());
             let requested = Arc::clone(&progress_request);
-            // Boxed, because tasks are aligned to cache lines, and glibc can't reuse a freed aligned
-            // block for the next poll's task. So each event leaves a hole of the task's size.
+            // Boxed, because tasks are aligned to cache lines, and glibc can't reuse a freed
+            // aligned block for the next poll's task. Each event leaves a hole of the task's size.
             let task = host::spawn(Box::pin(async move {
                 let outcome = await_changes(&mut changes, &requested, &report).await;
                 drop(registration);
