@@ -131,5 +131,16 @@ fn a8_long_lived_calls_are_charged_only_once() {
 
         let response = gateway.ask("kv/put", json!({"key": "k", "value": "v".repeat(400_000)})).await;
         assert!(response["header"].is_object(), "A8: {response}");
+
+        // The buffers of these puts fit only if the locks' waiters don't count as buffers too.
+        unfinished.truncate(700);
+        sleep(Duration::from_secs(1)).await;
+        for _ in 0..4_500 {
+            unfinished.push(connection.call("/etcdserverpb.KV/Put", &[]).await);
+        }
+        sleep(Duration::from_secs(1)).await;
+
+        let response = gateway.ask("kv/range", json!({"key": "other"})).await;
+        assert!(response["header"].is_object(), "A8: {response}");
     });
 }
