@@ -81,7 +81,7 @@ fn is_tuned(name: &str, tunables: &str) -> bool {
 /// Re-executes this program with the allocator settings that its limits call for. Settings that the
 /// user has made are kept. Returns without doing anything if no setting needs to be added.
 pub(super) fn restart_with_settings(limit_bytes: u64) {
-    // `RLIMIT_DATA` counts the freed memory of each arena for good, so a small one needs all
+    // `RLIMIT_DATA` keeps counting the freed memory of each arena, so a small one needs all
     // threads to share one arena, as a small address space does.
     let data_bytes = getrlimit(Resource::Data).current.filter(|bytes| *bytes <= SMALL_BYTES);
     let mut settings = settings(limit_bytes, data_bytes.or(getrlimit(Resource::As).current), host_cores());
