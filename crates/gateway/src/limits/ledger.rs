@@ -11,6 +11,9 @@
 //!
 //! Each account must leave memory free in proportion to the memory that it holds, so that others
 //! find some at once (rule A8). These are the dynamic thresholds of Choudhury and Hahne (1998).
+//!
+//! Slow readers of many tenants can still fill the budget. So there is a small *reserve* beyond it,
+//! for the response of a tenant that neither holds memory nor waits for any other response.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -27,6 +30,8 @@ const MODEST_BYTES: usize = 64 << 10;
 /// An account that holds less than this may use the spare part, however much its tenant holds in
 /// other accounts. Otherwise, one slow list would stop its tenant's gets and watch events.
 const LIGHT_ACCOUNT_BYTES: usize = 1 << 20;
+/// The size of the reserve. It has room for any response outside the largest size class.
+const RESERVE_BYTES: usize = CLASS_BYTES[1];
 
 /// The size of the largest share of a budget. Of the other three elevenths, one is that share's
 /// margin, and two are the spare part.
@@ -61,7 +66,16 @@ impl AccountId {
 pub(super) struct Holding {
     pub(super) bytes: usize,
     /// The part of `bytes` that comes from the spare part of the budget.
-    pub(super) spare_bytes: usize,
+    spare_bytes: usize,
+    /// The part of `bytes` that comes from the reserve.
+    reserve_bytes: usize,
+}
+
+impl Holding {
+    /// Whether the response has got any of this memory ahead of other waiting responses.
+    pub(super) fn has_overtaken(self) -> bool {
+        self.spare_bytes + self.reserve_bytes > 0
+    }
 }
 
 /// A response's request for memory.
@@ -105,6 +119,8 @@ pub(super) struct Ledger {
     used_bytes: usize,
     /// The part of `used_bytes` that responses have taken by overtaking.
     spare_bytes: usize,
+    /// The part of `used_bytes` that comes from the reserve, and not from `total_bytes`.
+    reserve_bytes: usize,
     /// The part of `used_bytes` that responses outside the largest size class hold.
     short_bytes: usize,
     /// The accounts that hold memory or wait for it.
@@ -170,8 +186,10 @@ impl Ledger {
 
     /// Lowers `held` to `bytes`, and passes the freed memory on to the waiting responses.
     pub(super) fn shrink(&mut self, tenant: u64, held: Holding, bytes: usize) -> Holding {
-        let kept = Holding { bytes, spare_bytes: held.spare_bytes.min(bytes) };
+        let reserve_bytes = held.reserve_bytes.min(bytes);
+        let kept = Holding { bytes, reserve_bytes, spare_bytes: held.spare_bytes.min(bytes - reserve_bytes) };
         self.spare_bytes -= held.spare_bytes - kept.spare_bytes;
+        self.reserve_bytes -= held.reserve_bytes - kept.reserve_bytes;
         self.rebook(tenant, held.bytes, bytes);
 
         self.serve_waiters();
@@ -251,14 +269,12 @@ impl Ledger {
                 index += 1;
                 continue;
             }
-            if !self.fits(claim, nothing) || (self.is_blocked && !self.has_spare(claim, nothing)) {
+            let Some(holding) = self.grant(claim) else {
                 self.is_blocked = true;
                 index += 1;
                 continue;
-            }
+            };
 
-            let holding =
-                if self.is_blocked { self.overtake(claim, nothing) } else { self.grow(claim, nothing) };
             let waiting = &mut self.accounts.entry(account).or_default().waiting;
             if let Some((_, waiter)) = waiting.pop_first() {
                 // This can't fail, because a response leaves the queue before it stops listening.
@@ -270,6 +286,26 @@ impl Ledger {
             }
             self.max_overtaker_bytes = self.least_bytes_after_overtaking();
         }
+    }
+
+    /// Takes the memory for a waiting response: in its turn, from the spare part, or else from the
+    /// reserve.
+    fn grant(&mut self, claim: Claim) -> Option<Holding> {
+        let nothing = Holding::default();
+        let fits = self.fits(claim, nothing);
+        if fits && !self.is_blocked {
+            return Some(self.grow(claim, nothing));
+        }
+        if fits && self.has_spare(claim, nothing) {
+            return Some(self.overtake(claim, nothing));
+        }
+
+        let responses = self.accounts_of(claim.tenant).map(|own| own.responses + own.waiting.len());
+        if responses.sum::<usize>() > 1 || self.reserve_bytes + claim.bytes > RESERVE_BYTES {
+            return None;
+        }
+        self.reserve_bytes += claim.bytes;
+        Some(Holding { reserve_bytes: claim.bytes, ..self.grow(claim, nothing) })
     }
 
     /// The claim of the first waiting response of an account in `turns`.
@@ -321,7 +357,8 @@ impl Ledger {
     /// Whether the claim leaves enough of the budget free: its margin, its surcharge, and a quarter
     /// of the account's other responses.
     fn fits(&self, claim: Claim, held: Holding) -> bool {
-        let free_bytes = self.total_bytes.saturating_sub(self.used_bytes - held.bytes);
+        let others_bytes = (self.used_bytes - self.reserve_bytes) - (held.bytes - held.reserve_bytes);
+        let free_bytes = self.total_bytes.saturating_sub(others_bytes);
         let left_bytes = self.surcharge(claim, held) + self.others(claim, held).0 / 4;
         self.with_margin(claim.bytes) + left_bytes <= free_bytes
     }

@@ -298,7 +298,7 @@ impl Share {
         let is_holding = self.holding.bytes > 0;
         let slack = if is_holding { SLACK_BYTES } else { 0 };
         let claim = self.claim((self.needed_bytes() + slack).min(self.max_bytes()));
-        let has_turn = is_holding && self.ticket.is_some() && self.holding.spare_bytes == 0;
+        let has_turn = is_holding && self.ticket.is_some() && !self.holding.has_overtaken();
 
         let grown = self.limiter.ledger().try_grow(claim, self.holding, has_turn);
         self.hold(grown.ok_or(EtcdError::OverBudget)?);
@@ -373,7 +373,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Tenants that share a budget of 40 MiB.
+    /// Tenants that share a budget of 40 MiB, and the reserve of 2 MiB.
     fn callers<const N: usize>(held_bytes: u64) -> [Arc<CallerLimiter>; N] {
         let shared = Limiters::new(&Tuning { held_bytes, ..Tuning::default() }, 304 << 20);
         std::array::from_fn(|number| shared.of(Caller::User(number.to_string())))
@@ -498,6 +498,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a8_an_idle_tenant_is_served_although_slow_readers_have_filled_the_budget() {
+        let [idle, second, third, slow @ ..] = callers::<23>(256 << 20);
+        let held = [5 * MIB, MIB, 100_000].map(|bytes| slow.each_ref().map(|tenant| fill(tenant, bytes)));
+        let busy = (0..slow.len()).filter(|tenant| held.iter().any(|all| !all[*tenant].is_empty()));
+        let mut waiting = Vec::from_iter(busy.map(|tenant| Box::pin(take(&slow[tenant], MIB))));
+        assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()), "A8: a busy tenant is served");
+
+        let first = take(&idle, MIB).now_or_never().expect("A8: the idle tenant waits");
+        let _second = take(&second, MIB).now_or_never().expect("A8: the second idle tenant waits");
+        let mut last = pin!(take(&third, MIB));
+        assert!(last.as_mut().now_or_never().is_none(), "I14: the reserve has no limit");
+        drop(first);
+        assert!(last.now_or_never().is_some(), "A8: the reserve isn't passed on");
+    }
+
+    #[tokio::test]
     async fn a8_a_response_that_grows_in_small_steps_leaves_its_margin_in_the_spare_part() {
         let [slow, large, growing, idle] = callers(256 << 20);
         let _held = take(&slow, 20 * MIB).await.unwrap();
@@ -604,7 +620,7 @@ mod tests {
                     let Ok(share) = tokio::time::timeout(patience, take(caller, bytes)).await else { return };
                     let _share = share.unwrap();
                     used.set(used.get() + bytes);
-                    assert!(used.get() <= 40 * MIB, "I14: seed {seed}");
+                    assert!(used.get() <= 42 * MIB, "I14: seed {seed}");
                     served.borrow_mut().insert(((tenant, size_class(bytes)), number), Instant::now());
                     sleep(stay).await;
                     used.set(used.get() - bytes);
