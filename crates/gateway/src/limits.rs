@@ -103,12 +103,13 @@ pub(crate) struct CallerLimiter {
     serializable_probes: Semaphore,
     /// The estimated size of the tenant's next list.
     list_bytes: AtomicUsize,
-    /// The memory that currently counts against the tenant's quota.
+    /// The memory of the tenant's requests and small responses, which counts against its quota.
     reserved_bytes: AtomicUsize,
     /// The part of `reserved_bytes` that is in large reservations, such as those of uploads.
     large_bytes: AtomicUsize,
-    /// The part of `reserved_bytes` that the tenant's watches are charged.
-    watch_bytes: AtomicUsize,
+    /// The rest of the tenant's quota use: its memory for each [kind](quota_total::Lasting) of
+    /// lasting work.
+    lasting: [AtomicUsize; 2],
     /// The sum of the tenant's [`CallOverhead`](memory_quota::CallOverhead)s.
     overhead_bytes: AtomicUsize,
     /// The number of the tenant's responses that hold part of the response budget.
@@ -178,7 +179,7 @@ impl Limiters {
             list_bytes: 0.into(),
             reserved_bytes: 0.into(),
             large_bytes: 0.into(),
-            watch_bytes: 0.into(),
+            lasting: Default::default(),
             overhead_bytes: 0.into(),
             shares: 0.into(),
             scans: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_SCAN).clamp(2, 1 << 20)),
@@ -238,7 +239,7 @@ impl CallerLimiter {
     /// left of it. It is less while the process has little free memory.
     fn allowance(&self) -> usize {
         let quota_bytes = self.shared.quota_bytes;
-        let left_bytes = quota_bytes.saturating_sub(self.reserved_bytes.load(Relaxed)).min(quota_bytes / 2);
+        let left_bytes = quota_bytes.saturating_sub(self.charged_bytes()).min(quota_bytes / 2);
         (left_bytes / 2).min(self.shared.quota_total.max_response_bytes())
     }
 }
@@ -255,8 +256,8 @@ mod tests {
         [1, 1, 2].map(|last| shared.of(Caller::Address([127, 0, 0, last].into())))
     }
 
-    fn watch(limiter: &Arc<CallerLimiter>, bytes: usize) -> Option<memory_quota::WatchReservation> {
-        limiter.reserve_watch(bytes).now_or_never().expect("a watch waits")
+    fn watch(limiter: &Arc<CallerLimiter>, bytes: usize) -> Option<memory_quota::LastingReservation> {
+        limiter.reserve_lasting(memory_quota::Lasting::Watch, bytes).now_or_never().expect("a watch waits")
     }
 
     #[tokio::test]
@@ -394,9 +395,9 @@ mod tests {
     }
 
     #[test]
-    fn a8_watches_that_fill_the_total_leave_room_for_their_tenants_requests() {
+    fn a8_watches_that_fill_their_quotas_leave_room_for_their_tenants_requests() {
         for count in [2, 5, 30] {
-            let shared = Limiters::new(&Tuning { held_bytes: 128 << 20, ..Tuning::default() }, 256 << 20);
+            let shared = Limiters::new(&Tuning { held_bytes: 16 << 20, ..Tuning::default() }, 32 << 20);
             let tenants = Vec::from_iter((0..count).map(|name| shared.of(Caller::User(name.to_string()))));
             let round = || Vec::from_iter(tenants.iter().filter_map(|it| watch(it, 2 << 10)));
             let _watches = Vec::from_iter(std::iter::repeat_with(round).take_while(|it| !it.is_empty()));

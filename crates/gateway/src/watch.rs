@@ -42,7 +42,7 @@ use crate::context::CallContext;
 use crate::convert::{etcd_revision, key_range};
 use crate::error::EtcdError;
 use crate::grpc::{Requests, WithTail};
-use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
+use crate::limits::memory_quota::{Lasting, Reservation, SMALL_MESSAGE_BYTES};
 use crate::origin::Origin;
 use crate::settings::RETRY_PAUSE;
 
@@ -312,7 +312,7 @@ impl WatchSession {
         let bytes = SMALL_MESSAGE_BYTES + 3 * (create.key.len() + create.range_end.len());
         // Schedule before any refusal, or repeated refused requests would escape fair scheduling.
         self.ctx.limiter.take_turn(bytes).await;
-        let Some(reservation) = self.ctx.limiter.reserve_watch(bytes).await else {
+        let Some(reservation) = self.ctx.limiter.reserve_lasting(Lasting::Watch, bytes).await else {
             return self.refuse(cancel_reason(&self.ctx, &self.origin, EtcdError::MemoryQuota)).await;
         };
         if let Some(reason) = self.reason(id, &create, &keys, is_restricted).await {

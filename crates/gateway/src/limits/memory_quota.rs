@@ -18,6 +18,7 @@ use tokio::sync::SemaphorePermit;
 use tonic::body::Body;
 
 use super::CallerLimiter;
+pub(crate) use super::quota_total::Lasting;
 use super::request_size::LARGE_MESSAGE_BYTES;
 use crate::error::EtcdError;
 
@@ -27,8 +28,6 @@ pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
 /// The size of a [`CallOverhead`]. With `SMALL_MESSAGE_BYTES`, one covers a waiting put or get, and
 /// two cover a waiting list.
 const CALL_OVERHEAD_BYTES: usize = 3_500;
-/// A tenant's watches may be charged this much even if the process's memory is nearly full.
-const FEW_WATCHES_BYTES: usize = 16 << 10;
 
 /// Counts the tasks and library buffers of one RPC, from its arrival until this value is dropped.
 ///
@@ -72,19 +71,30 @@ impl Drop for CallOverhead {
 pub(crate) struct Reservation {
     limiter: Arc<CallerLimiter>,
     bytes: usize,
-    /// A large response's share of the response budget.
+    /// A large response's share of the response budget, or a [`LastingReservation`].
     share: Option<Box<dyn Debug + Send + Sync>>,
 }
 
-/// The reservation of one watch, which also counts towards the sums of watches.
+/// The memory of one watch or long-lived RPC. It counts against its tenant's quota until this value
+/// is dropped.
 #[derive(Debug)]
-pub(crate) struct WatchReservation(Reservation);
+pub(crate) struct LastingReservation {
+    limiter: Arc<CallerLimiter>,
+    kind: Lasting,
+    bytes: usize,
+}
 
-impl Drop for WatchReservation {
+impl LastingReservation {
+    /// Wraps this in a reservation, which can be attached to a response.
+    pub(crate) fn into_reservation(self) -> Reservation {
+        self.limiter.empty_reservation().with_share(self)
+    }
+}
+
+impl Drop for LastingReservation {
     fn drop(&mut self) {
-        let Reservation { limiter, bytes, .. } = &self.0;
-        limiter.watch_bytes.fetch_sub(*bytes, Relaxed);
-        limiter.shared.quota_total.remove_watch(*bytes);
+        self.limiter.lasting[self.kind as usize].fetch_sub(self.bytes, Relaxed);
+        self.limiter.shared.quota_total.remove_lasting(self.kind, self.bytes);
     }
 }
 
@@ -138,18 +148,41 @@ impl CallerLimiter {
         reservation.grow(bytes).map(|()| reservation)
     }
 
-    /// Reserves the memory of a new watch, or returns `None` if there is no room for it.
-    pub(crate) async fn reserve_watch(self: &Arc<Self>, bytes: usize) -> Option<WatchReservation> {
-        let is_assured = self.watch_bytes.load(Relaxed).saturating_add(bytes) <= FEW_WATCHES_BYTES;
-        let mut reservation = self.empty_reservation();
-        let has_memory = is_assured || self.shared.quota_total.finds_memory_for_watch(bytes).await;
-        if !has_memory || !reservation.grow_for_watch(bytes) {
+    /// Reserves the memory of a new watch or long-lived RPC, or returns `None` if there is no room.
+    pub(crate) async fn reserve_lasting(
+        self: &Arc<Self>,
+        kind: Lasting,
+        bytes: usize,
+    ) -> Option<LastingReservation> {
+        let (own, total) = (&self.lasting[kind as usize], &self.shared.quota_total);
+        if !total.finds_memory(kind, own.load(Relaxed), bytes).await {
             return None;
         }
 
-        self.watch_bytes.fetch_add(bytes, Relaxed);
-        self.shared.quota_total.add_watch(bytes);
-        Some(WatchReservation(reservation))
+        let max_bytes =
+            if kind == Lasting::Watch { self.watch_quota_bytes() } else { self.shared.quota_bytes };
+        if self.charged_bytes().saturating_add(bytes) > max_bytes {
+            return None;
+        }
+
+        own.fetch_add(bytes, Relaxed);
+        total.add_lasting(kind, bytes);
+        Some(LastingReservation { limiter: Arc::clone(self), kind, bytes })
+    }
+
+    /// All memory that counts against the tenant's quota.
+    pub(super) fn charged_bytes(&self) -> usize {
+        self.reserved_bytes.load(Relaxed) + self.lasting_bytes()
+    }
+
+    #[inline]
+    fn lasting_bytes(&self) -> usize {
+        self.lasting.iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
+
+    /// Watches leave an eighth of the quota free, so that their tenant can still send requests.
+    fn watch_quota_bytes(&self) -> usize {
+        self.shared.quota_bytes / 8 * 7
     }
 }
 
@@ -160,6 +193,7 @@ fn large_part(bytes: usize) -> usize {
 
 impl Reservation {
     fn grow_within(&mut self, bytes: usize, max_bytes: usize) -> bool {
+        let max_bytes = max_bytes.saturating_sub(self.limiter.lasting_bytes());
         let more = |total: usize| total.checked_add(bytes).filter(|total| *total <= max_bytes);
         let Ok(before) = self.limiter.reserved_bytes.fetch_update(Relaxed, Relaxed, more) else {
             return false;
@@ -218,12 +252,9 @@ impl Reservation {
         Ok(())
     }
 
-    /// Reserves memory for a watch or its response. Watches leave an eighth of the quota free, so
-    /// that their tenant can still send requests.
+    /// Reserves memory for a watch's response.
     pub(crate) fn grow_for_watch(&mut self, bytes: usize) -> bool {
-        let tenant_bytes = self.limiter.reserved_bytes.load(Relaxed).saturating_add(bytes);
-        self.limiter.shared.quota_total.admits_watch(tenant_bytes)
-            && self.grow_within(bytes, self.limiter.shared.quota_bytes / 8 * 7)
+        self.grow_within(bytes, self.limiter.watch_quota_bytes())
     }
 
     /// Reserves memory for a page of metrics. A few pages may exceed the quota, so that monitoring

@@ -2,14 +2,16 @@
 //! (rule I14: memory stays within its limits). Each quota may be half of the process's memory, so
 //! the quotas alone wouldn't bound it.
 //!
-//! One tenant can reach the limit alone. So there is a *reserve* beyond the limit, of half its
-//! size, for the tenants that use at most a quarter of the limit.
+//! The requests of all tenants have a common limit. One tenant can reach it alone. So there is a
+//! *reserve* beyond the limit, of half its size, for the tenants that use at most a quarter of it.
 //!
 //! A count of bytes can't allow for the allocator's waste, or for a store in the same process. So
-//! when the tenants use much of the process's memory, the [free memory](super::free_memory) is
-//! measured too. As it shrinks, fewer large responses are sent at once. Then large requests, new
-//! watches and further waiting requests are refused. The measurement never refuses a tenant's first
-//! few requests or watches, so lease renewals go on.
+//! the [free memory](super::free_memory) is measured too. As it shrinks, fewer large responses are
+//! sent at once. Then large requests and further waiting requests are refused. The measurement
+//! never refuses a tenant's first few requests, so lease renewals go on.
+//!
+//! Watches and long-lived RPCs are [`Lasting`]. Only the measurement limits their sum, because they
+//! would otherwise keep the common limit from their tenants' requests for as long as they last.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicIsize, AtomicUsize};
@@ -31,20 +33,41 @@ const ASSURED_OVERHEAD_BYTES: usize = 512 << 10;
 /// A tenant may use this much for large requests even if the measured memory is nearly full. That
 /// is enough for a gRPC request of etcd's default maximum size.
 const SCARCE_BYTES: usize = 2 << 20;
+/// A tenant's watches and long-lived RPCs may take this much even if the memory is nearly full.
+const ASSURED_WATCH_BYTES: usize = 16 << 10;
+const ASSURED_CALL_BYTES: usize = 512 << 10;
 /// A watch takes about this many times the memory that it is charged.
 const WATCH_FACTOR: usize = 2;
 
 /// A tenant with several large requests, or many thousands of waiting ones, must leave this
 /// fraction of the memory free: a fifth. Such requests take more memory while they are served.
 const BUSY_MARGIN: u64 = 5;
-/// The same for a tenant's first large request.
-const UPLOAD_MARGIN: u64 = 8;
-/// The same for the waiting requests of modest tenants, and for watches.
+/// The same for a tenant's first large request, and for a tenant with many long-lived RPCs.
+const MIDDLE_MARGIN: u64 = 8;
+/// The same for the RPCs of modest tenants, and for watches.
 const LAST_MARGIN: u64 = 16;
 
 /// How long a watch waits for the memory of ended watches, and how often it checks meanwhile.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What keeps its memory until its client ends it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lasting {
+    Watch,
+    /// A long-lived RPC, such as a watch stream or a lock's waiter.
+    Call,
+}
+
+impl Lasting {
+    /// The memory that it really takes if it is charged `bytes`.
+    fn real_bytes(self, bytes: usize) -> usize {
+        match self {
+            Lasting::Watch => bytes.saturating_mul(WATCH_FACTOR),
+            Lasting::Call => bytes,
+        }
+    }
+}
 
 /// A sum over all tenants, in units of `STEP_BYTES`. It can be negative for a moment, because
 /// threads may report their changes out of order.
@@ -81,11 +104,13 @@ pub(super) struct QuotaTotal {
     large_bytes: AtomicUsize,
     /// Like `large_bytes`, but each tenant adds at most `SCARCE_BYTES`.
     scarce_bytes: AtomicUsize,
-    /// The sum of all tenants' watches. It is exact, whereas `reserved` omits each tenant with less
-    /// than a step, and hundreds of those can fill the memory.
+    /// The sum of all tenants' watches.
     watch_bytes: AtomicUsize,
-    /// The highest value of `watch_bytes` whose memory the allocator may still keep.
-    peak_watch_bytes: AtomicUsize,
+    /// The real memory of all that is `Lasting`. It is exact, whereas `Steps` omit each tenant with
+    /// less than a step, and hundreds of those can fill the memory.
+    lasting_bytes: AtomicUsize,
+    /// The highest value of `lasting_bytes` whose memory the allocator may still keep.
+    peak_lasting_bytes: AtomicUsize,
 }
 
 impl QuotaTotal {
@@ -100,7 +125,8 @@ impl QuotaTotal {
             large_bytes: 0.into(),
             scarce_bytes: 0.into(),
             watch_bytes: 0.into(),
-            peak_watch_bytes: 0.into(),
+            lasting_bytes: 0.into(),
+            peak_lasting_bytes: 0.into(),
         }
     }
 
@@ -108,7 +134,7 @@ impl QuotaTotal {
     #[inline]
     pub(super) fn record(&self, before: usize, after: usize) -> bool {
         let Some(steps) = self.reserved.add(before, after) else { return true };
-        if self.is_measured() {
+        if self.is_crowded() {
             self.free.measure();
         }
         self.fits(steps, after)
@@ -133,38 +159,39 @@ impl QuotaTotal {
     pub(super) fn admits_upload(&self, own_bytes: usize, more_bytes: usize) -> bool {
         let is_assured = |sum: &AtomicUsize| sum.load(Relaxed).saturating_add(more_bytes) <= ASSURED_BYTES;
         // A JSON or compressed request is charged several times its size, but must work alone.
-        if is_assured(&self.large_bytes) || !self.is_measured() {
+        if is_assured(&self.large_bytes) {
             return true;
+        }
+        if !self.is_crowded() {
+            // If the store fills the memory, uploads need only leave room for their own copies.
+            return self.large_bytes.load(Relaxed) as u64 <= self.free.recent_bytes();
         }
 
         if own_bytes.saturating_add(more_bytes) > SCARCE_BYTES {
             return self.free.has_fraction(BUSY_MARGIN);
         }
-        is_assured(&self.scarce_bytes) || self.free.has_fraction(UPLOAD_MARGIN)
+        is_assured(&self.scarce_bytes) || self.free.has_fraction(MIDDLE_MARGIN)
     }
 
-    /// Whether a tenant may grow to `tenant_bytes` for a watch. Watches last, so they stop short of
-    /// each limit. Otherwise, their tenants could send no further request.
-    pub(super) fn admits_watch(&self, tenant_bytes: usize) -> bool {
-        let steps = self.reserved.0.load(Relaxed) + (self.max_steps / 32).cast_signed();
-        self.fits(steps, tenant_bytes.saturating_add(tenant_bytes / 8))
-    }
-
-    /// Whether the measured memory has room for a new watch.
+    /// Whether the measured memory has room for `bytes` of a new watch or long-lived RPC. Its
+    /// tenant has `own_bytes` of that kind already.
     ///
-    /// The memory of ended watches looks used until the allocator returns it. A watch that replaces
-    /// one of them waits for that, because etcd's clients don't retry a refused watch.
-    pub(super) async fn finds_memory_for_watch(&self, bytes: usize) -> bool {
+    /// The memory of ended ones looks used until the allocator returns it. One that replaces them
+    /// waits for that, because etcd's clients don't retry a refused watch.
+    pub(super) async fn finds_memory(&self, kind: Lasting, own_bytes: usize, bytes: usize) -> bool {
+        let assured_bytes = if kind == Lasting::Watch { ASSURED_WATCH_BYTES } else { ASSURED_CALL_BYTES };
+        if own_bytes.saturating_add(bytes) <= assured_bytes {
+            return true;
+        }
+
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
-            // Each watch also leaves about 1 kB free, which it takes with its first event.
-            let watch_bytes = self.watch_bytes.load(Relaxed);
-            let margin_bytes = self.free.limit_bytes / LAST_MARGIN + watch_bytes as u64 / 2;
-            if !self.is_measured_for_watches() || self.free.has_bytes(margin_bytes) {
+            if !self.was_crowded() || self.free.has_bytes(self.margin_bytes(kind, own_bytes)) {
                 return true;
             }
 
-            if watch_bytes.saturating_add(bytes) > self.peak_watch_bytes.load(Relaxed) {
+            let lasting_bytes = self.lasting_bytes.load(Relaxed);
+            if lasting_bytes.saturating_add(kind.real_bytes(bytes)) > self.peak_lasting_bytes.load(Relaxed) {
                 return false;
             }
             if self.free.has_reusable_fraction(LAST_MARGIN) {
@@ -174,31 +201,48 @@ impl QuotaTotal {
             if Instant::now() < deadline {
                 sleep(RELEASE_POLL_INTERVAL).await;
             } else {
-                // Something else has taken that memory, so later watches need not wait for it.
-                self.peak_watch_bytes.store(watch_bytes, Relaxed);
+                // Something else has taken that memory, so later ones need not wait for it.
+                self.peak_lasting_bytes.store(lasting_bytes, Relaxed);
             }
         }
     }
 
-    pub(super) fn add_watch(&self, bytes: usize) {
-        let before = self.watch_bytes.fetch_add(bytes, Relaxed);
-        self.peak_watch_bytes.fetch_max(before + bytes, Relaxed);
-        if before / STEP_BYTES != (before + bytes) / STEP_BYTES && self.is_measured_for_watches() {
+    /// The memory that a new watch or long-lived RPC must leave free.
+    fn margin_bytes(&self, kind: Lasting, own_bytes: usize) -> u64 {
+        let limit_bytes = self.free.limit_bytes;
+        match kind {
+            // Each watch takes about 1 kB more with its first event.
+            Lasting::Watch => limit_bytes / LAST_MARGIN + self.watch_bytes.load(Relaxed) as u64 / 2,
+            Lasting::Call if own_bytes <= ASSURED_BYTES => limit_bytes / LAST_MARGIN,
+            Lasting::Call => limit_bytes / MIDDLE_MARGIN,
+        }
+    }
+
+    pub(super) fn add_lasting(&self, kind: Lasting, bytes: usize) {
+        if kind == Lasting::Watch {
+            self.watch_bytes.fetch_add(bytes, Relaxed);
+        }
+
+        let before = self.lasting_bytes.fetch_add(kind.real_bytes(bytes), Relaxed);
+        let after = before + kind.real_bytes(bytes);
+        self.peak_lasting_bytes.fetch_max(after, Relaxed);
+        if before / STEP_BYTES != after / STEP_BYTES && self.was_crowded() {
             self.free.measure();
         }
     }
 
-    pub(super) fn remove_watch(&self, bytes: usize) {
-        self.watch_bytes.fetch_sub(bytes, Relaxed);
+    pub(super) fn remove_lasting(&self, kind: Lasting, bytes: usize) {
+        if kind == Lasting::Watch {
+            self.watch_bytes.fetch_sub(bytes, Relaxed);
+        }
+        self.lasting_bytes.fetch_sub(kind.real_bytes(bytes), Relaxed);
     }
 
     /// The most data that one queue of large responses should hold. With its encoded copy, that is
-    /// a quarter of the free memory.
+    /// half of the free memory, or a quarter if requests and watches compete for it.
     pub(super) fn max_response_bytes(&self) -> usize {
-        if !self.is_measured() {
-            return usize::MAX;
-        }
-        usize::try_from(self.free.recent_bytes() / 8).unwrap_or(usize::MAX)
+        let divisor = if self.is_crowded() { 8 } else { 4 };
+        usize::try_from(self.free.recent_bytes() / divisor).unwrap_or(usize::MAX)
     }
 
     /// Whether the measured memory has room for more RPCs of a tenant whose overhead has grown to
@@ -209,21 +253,20 @@ impl QuotaTotal {
             || self.free.measure() >= self.free.limit_bytes / margin
     }
 
-    /// Whether requests or watches take more than a quarter of the process's memory. Below that,
-    /// limiting them would free too little.
-    fn is_measured(&self) -> bool {
-        let charged_bytes = self.reserved.bytes() + self.overhead.bytes();
-        charged_bytes > self.free.limit_bytes / 4 || self.are_many(&self.watch_bytes)
+    /// Whether requests and watches take more than a quarter of the process's memory. Below that,
+    /// refusing them would free too little.
+    fn is_crowded(&self) -> bool {
+        self.exceeds_a_quarter(self.lasting_bytes.load(Relaxed))
     }
 
-    /// Like `is_measured`, but ended watches count too, because their memory may still be resident.
-    fn is_measured_for_watches(&self) -> bool {
-        self.is_measured() || self.are_many(&self.peak_watch_bytes)
+    /// Like `is_crowded`, but ended watches and RPCs count too, because their memory may still be
+    /// resident.
+    fn was_crowded(&self) -> bool {
+        self.exceeds_a_quarter(self.peak_lasting_bytes.load(Relaxed))
     }
 
-    /// Whether watches with this charge really take more than a quarter of the process's memory.
-    fn are_many(&self, watch_bytes: &AtomicUsize) -> bool {
-        watch_bytes.load(Relaxed).saturating_mul(WATCH_FACTOR) as u64 > self.free.limit_bytes / 4
+    fn exceeds_a_quarter(&self, lasting_bytes: usize) -> bool {
+        self.reserved.bytes() + self.overhead.bytes() + lasting_bytes as u64 > self.free.limit_bytes / 4
     }
 
     fn fits(&self, steps: isize, tenant_bytes: usize) -> bool {
@@ -249,7 +292,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::limits::memory_quota::{CallOverhead, WatchReservation};
+    use crate::limits::memory_quota::{CallOverhead, LastingReservation};
     use crate::limits::response_budget::Share;
     use crate::limits::{Caller, CallerLimiter, Limiters};
 
@@ -266,8 +309,10 @@ mod tests {
     }
 
     /// Up to `count` watches, as long as they are admitted without waiting.
-    fn watches(tenant: &Arc<CallerLimiter>, count: usize) -> Vec<WatchReservation> {
-        (0..count).map_while(|_| tenant.reserve_watch(2_048).now_or_never().flatten()).collect()
+    fn watches(tenant: &Arc<CallerLimiter>, count: usize) -> Vec<LastingReservation> {
+        (0..count)
+            .map_while(|_| tenant.reserve_lasting(Lasting::Watch, 2_048).now_or_never().flatten())
+            .collect()
     }
 
     fn calls(tenant: &Arc<CallerLimiter>) -> Vec<CallOverhead> {
@@ -287,7 +332,7 @@ mod tests {
         set_used_mib(&tenant, 245);
         let few = watches(&tenant, 30_000);
         assert_eq!(few.len(), 8, "I14: watches are added to the memory of ended ones");
-        let mut next = pin!(tenant.reserve_watch(2_048));
+        let mut next = pin!(tenant.reserve_lasting(Lasting::Watch, 2_048));
         assert!(timeout(RELEASE_TIMEOUT / 2, &mut next).await.is_err(), "A8: the watch doesn't wait");
         set_used_mib(&tenant, 100);
         assert!(next.await.is_some(), "A8");
@@ -299,12 +344,18 @@ mod tests {
         let mut held = watches(&tenant, 30_000);
         held.truncate(20_000);
         set_used_mib(&tenant, 245);
-        assert!(tenant.reserve_watch(2_048).await.is_none(), "I14");
-        assert!(tenant.reserve_watch(2_048).now_or_never().expect("the next watch waits too").is_none());
+        assert!(tenant.reserve_lasting(Lasting::Watch, 2_048).await.is_none(), "I14");
+        assert!(
+            tenant
+                .reserve_lasting(Lasting::Watch, 2_048)
+                .now_or_never()
+                .expect("the next watch waits too")
+                .is_none()
+        );
 
         // A few watches aren't the reason for the shortage, so they are served.
         held.truncate(100);
-        assert!(tenant.reserve_watch(2_048).await.is_some(), "A8");
+        assert!(tenant.reserve_lasting(Lasting::Watch, 2_048).await.is_some(), "A8");
         assert_eq!(watches(&tenant, 1_000).len(), 1_000, "A8");
     }
 
@@ -323,6 +374,38 @@ mod tests {
         assert_eq!(calls(&modest).len() / 100, 1, "I14");
         drop(held);
         assert_eq!(calls(&modest).len() / 1_000, 2, "A8: thousands of calls must fit");
+    }
+
+    #[tokio::test]
+    async fn i14_long_lived_calls_stop_only_when_the_memory_is_nearly_full() {
+        let [first, second, modest] = tenants();
+        let streams = |tenant: &Arc<CallerLimiter>| {
+            let reserve = |_| tenant.reserve_lasting(Lasting::Call, 8 << 10).now_or_never().flatten();
+            Vec::from_iter((0..11_000).map_while(reserve))
+        };
+        let held = [streams(&first), streams(&second)];
+        assert_eq!(held.each_ref().map(Vec::len), [11_000, 11_000], "A8: free memory is left unused");
+        assert!(first.reserve(1 << 20).is_ok(), "A8: a tenant is locked out by its streams");
+
+        set_used_mib(&first, 230);
+        assert_eq!(streams(&first).len(), 0, "I14");
+        set_used_mib(&first, 245);
+        let few = streams(&modest);
+        assert_eq!(few.len(), 64, "I14");
+        set_used_mib(&first, 230);
+        assert_eq!(few.len() + streams(&modest).len(), 1_025, "A8");
+    }
+
+    #[test]
+    fn i14_uploads_leave_room_for_their_copies_beside_a_large_store() {
+        let [tenant] = tenants();
+        let uploads = || Vec::from_iter((0..60).map_while(|_| tenant.reserve(1 << 20).ok())).len();
+        set_used_mib(&tenant, 190);
+        assert_eq!(uploads(), 60, "A8: free memory is left unused");
+        set_used_mib(&tenant, 236);
+        assert_eq!(uploads(), 21, "I14");
+        set_used_mib(&tenant, 256);
+        assert_eq!(uploads(), 8, "A8");
     }
 
     #[test]
@@ -347,8 +430,10 @@ mod tests {
             };
             (0..1_000).map_while(take).collect::<Vec<_>>().len()
         };
+        set_used_mib(&watcher, 100);
+        assert!(responses() > 200, "A8: free memory is left unused");
         set_used_mib(&watcher, 232);
-        assert!(responses() > 200, "A8: a large store limits the responses");
+        assert_eq!(responses(), 62, "I14: the store's memory is ignored");
 
         let _watches = watches(&watcher, 30_000);
         assert_eq!(responses(), 31, "I14");

@@ -14,7 +14,7 @@ use crate::election;
 use crate::error::EtcdError;
 use crate::grpc::{self, Framed, RequestReader};
 use crate::lease;
-use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
+use crate::limits::memory_quota::{Lasting, SMALL_MESSAGE_BYTES};
 use crate::limits::request_size::max_message_bytes;
 use crate::limits::response_budget::Share;
 use crate::maintenance::snapshot;
@@ -63,8 +63,12 @@ async fn respond(
     let needs_leader = ctx.needs_leader(request.headers())?;
     let max_bytes = max_message_bytes(ctx.value_limit());
     let is_lasting = is_lasting(request.uri().path());
-    let reservation =
-        ctx.limiter.reserve(if is_lasting { lasting_call_bytes(&request) } else { SMALL_MESSAGE_BYTES })?;
+    let reservation = if is_lasting {
+        let lasting = Box::pin(ctx.limiter.reserve_lasting(Lasting::Call, lasting_call_bytes(&request)));
+        lasting.await.ok_or(EtcdError::Busy)?.into_reservation()
+    } else {
+        ctx.limiter.reserve(SMALL_MESSAGE_BYTES)?
+    };
 
     // A long-lived RPC may respond long after its token has become invalid. So keep its `Login`,
     // with which the token can be checked again.
