@@ -235,9 +235,9 @@ impl Leader {
     /// Retransmits the unanswered Accepts. Also resends the rosters to the acceptors that haven't
     /// recorded them.
     pub fn resend(&mut self, effects: &mut Out) {
-        for (acceptor, entries) in self.pipeline.resend(self.reconfig.rosters()) {
-            // Don't retransmit during a transfer, because the first copy may still be in transit.
-            if self.healing.has_transfer(acceptor) {
+        for (acceptor, mut entries) in self.pipeline.resend(self.reconfig.rosters()) {
+            self.pipeline.select_resends(acceptor, &mut entries, self.healing.has_transfer(acceptor));
+            if entries.is_empty() {
                 continue;
             }
             debug!(ballot = %self.ballot, %acceptor, slots = entries.len(), "resending Accept messages");
@@ -250,7 +250,9 @@ impl Leader {
     /// closed, messages to that acceptor may be lost, so a spare takes its place in the quorum.
     pub fn on_link(&mut self, acceptor: AcceptorId, up: bool, effects: &mut Out) {
         self.thrifty.on_link(acceptor, up);
-        if !up {
+        if up {
+            self.pipeline.on_connect(acceptor);
+        } else {
             self.healing.on_disconnect(acceptor);
             self.progress.on_disconnect(acceptor);
             if let Some(call) = self.reconfig.roll_call() {

@@ -16,7 +16,7 @@ use synod_protocol::command::{BatchHeader, BatchVersion};
 use synod_protocol::message::{Accept, Accepted, ProposeRefusal};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
-use synod_protocol::{AcceptorId, Ballot, NodeId, Rosters, Slot, Value, Voter, command};
+use synod_protocol::{AcceptorId, Ballot, NodeId, Rosters, Slot, SlotRange, Value, Voter, command};
 
 use super::phase2::{Phase2, Proposal};
 use crate::backpressure::busy;
@@ -54,6 +54,9 @@ pub struct Pipeline {
     phase2: Phase2,
     /// For each slot in flight, in slot order, the resend round in which it was last sent.
     sent_rounds: VecDeque<u64>,
+    /// For each acceptor, the slots that were in flight when its connection opened, and that
+    /// haven't been retransmitted since. Their Accepts may have been lost with an earlier one.
+    lost: BTreeMap<AcceptorId, SlotRange>,
     in_flight_bytes: u64,
     /// The bytes of all values that were chosen in this ballot.
     chosen_bytes: u64,
@@ -87,6 +90,7 @@ impl Pipeline {
         Pipeline {
             phase2: Phase2::new(ballot, inheritance),
             sent_rounds: VecDeque::new(),
+            lost: BTreeMap::new(),
             in_flight_bytes: 0,
             chosen_bytes: 0,
             queue: VecDeque::new(),
@@ -318,6 +322,33 @@ impl Pipeline {
         self.resend_round += 1;
         self.last_round_bytes = std::mem::take(&mut self.opened_bytes);
         resends
+    }
+
+    /// Records that the connection to an acceptor has opened.
+    pub(super) fn on_connect(&mut self, acceptor: AcceptorId) {
+        let in_flight = SlotRange::new(self.chosen().next(), self.last_opened());
+        self.lost.extend(in_flight.map(|slots| (acceptor, slots)));
+    }
+
+    /// Of the `entries` that are due for `acceptor`, keeps those that must be retransmitted.
+    ///
+    /// During a transfer, the first copy may still be in transit, unless it was sent on an earlier
+    /// connection. That exception is needed because on a congested link, a transfer may never end.
+    pub(super) fn select_resends(
+        &mut self,
+        acceptor: AcceptorId,
+        entries: &mut Vec<Entry>,
+        has_transfer: bool,
+    ) {
+        let lost = self.lost.remove(&acceptor);
+        let rest = lost
+            .zip(entries.last())
+            .and_then(|(lost, last)| SlotRange::new(lost.first.max(last.slot.next()), lost.last));
+        self.lost.extend(rest.map(|slots| (acceptor, slots)));
+
+        if has_transfer {
+            entries.retain(|entry| lost.is_some_and(|lost| (lost.first..=lost.last).contains(&entry.slot)));
+        }
     }
 
     /// Returns all unchosen slots that each acceptor hasn't voted on, however recently they were

@@ -204,3 +204,22 @@ fn i26_the_window_follows_the_round_trip_unless_the_quorum_waits_for_a_transfer(
         assert_eq!(has_grown, grows, "I26: the window with {narrow_links} narrow links");
     }
 }
+
+/// The simulator's seed 20271600942.
+#[test]
+fn i26_accepts_that_were_lost_with_a_connection_are_repeated_once_during_a_transfer() {
+    let (mut world, _) = World::leading();
+    let resent = |world: &mut World| accepts(&world.timer(Timer::Resend), acceptor(1));
+    world.message(C7, propose(1, 1));
+    world.step(|proposer, effects| proposer.on_transfer(acceptor(1), true, effects));
+    assert!((0..3).all(|_| resent(&mut world).is_empty()), "an Accept in transit is repeated");
+
+    world.step(|proposer, effects| proposer.on_link(acceptor(1), false, effects));
+    world.message(C7, propose(2, 1));
+    world.step(|proposer, effects| proposer.on_link(acceptor(1), true, effects));
+    world.step(|proposer, effects| proposer.on_transfer(acceptor(1), true, effects));
+    world.message(C7, propose(3, 1));
+
+    let rounds = [(); 3].map(|()| resent(&mut world));
+    assert_eq!(rounds, [vec![1], vec![2], vec![]], "I26: the Accepts of the closed connection");
+}
