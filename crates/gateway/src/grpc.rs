@@ -106,14 +106,20 @@ impl RequestReader {
     }
 
     /// Reads the messages of a client's stream.
-    pub(crate) fn streaming<Q: Message + Default + 'static>(self) -> Requests<Q> {
+    pub(crate) fn streaming<Q: Message + Default + 'static>(mut self) -> Requests<Q> {
+        // There may be many idle streams, so they keep only the header that `decode` needs.
+        let encoding = std::mem::take(self.request.headers_mut()).remove("grpc-encoding");
+        self.request
+            .headers_mut()
+            .extend(encoding.map(|value| (HeaderName::from_static("grpc-encoding"), value)));
+
         stream::try_unfold(self, |mut reader| async {
             let Some(next) = reader.next_frame().await? else { return Ok(None) };
             // A stream is charged but never waits here, because it may be renewing leases.
             reader.limiter.charge(next.len());
             // Yield now and then: any number of messages may have arrived at once.
             tokio::task::coop::consume_budget().await;
-            Ok(Some((reader.decode(next).await?, reader)))
+            Ok(Some((Box::pin(reader.decode(next)).await?, reader)))
         })
         .boxed()
     }

@@ -35,16 +35,16 @@ const ASSURED_OVERHEAD_BYTES: usize = 512 << 10;
 const SCARCE_BYTES: usize = 2 << 20;
 /// A tenant's watches and long-lived RPCs may take this much even if the memory is nearly full.
 const ASSURED_WATCH_BYTES: usize = 16 << 10;
-const ASSURED_CALL_BYTES: usize = 512 << 10;
+const ASSURED_CALL_BYTES: usize = 64 << 10;
 /// A watch takes about this many times the memory that it is charged.
 const WATCH_FACTOR: usize = 2;
 
 /// A tenant with several large requests, or many thousands of waiting ones, must leave this
 /// fraction of the memory free: a fifth. Such requests take more memory while they are served.
 const BUSY_MARGIN: u64 = 5;
-/// The same for a tenant's first large request, and for a tenant with many long-lived RPCs.
+/// The same for a tenant's first large request, and for long-lived RPCs.
 const MIDDLE_MARGIN: u64 = 8;
-/// The same for the RPCs of modest tenants, and for watches.
+/// The same for the waiting requests of modest tenants, and for watches.
 const LAST_MARGIN: u64 = 16;
 
 /// How long a watch waits for the memory of ended watches, and how often it checks meanwhile.
@@ -186,7 +186,7 @@ impl QuotaTotal {
 
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
-            if !self.was_crowded() || self.free.has_bytes(self.margin_bytes(kind, own_bytes)) {
+            if !self.was_crowded() || self.free.has_bytes(self.margin_bytes(kind)) {
                 return true;
             }
 
@@ -208,12 +208,12 @@ impl QuotaTotal {
     }
 
     /// The memory that a new watch or long-lived RPC must leave free.
-    fn margin_bytes(&self, kind: Lasting, own_bytes: usize) -> u64 {
+    fn margin_bytes(&self, kind: Lasting) -> u64 {
         let limit_bytes = self.free.limit_bytes;
         match kind {
             // Each watch takes about 1 kB more with its first event.
             Lasting::Watch => limit_bytes / LAST_MARGIN + self.watch_bytes.load(Relaxed) as u64 / 2,
-            Lasting::Call if own_bytes <= ASSURED_BYTES => limit_bytes / LAST_MARGIN,
+            // New connections must still fit, and they need a sixteenth.
             Lasting::Call => limit_bytes / MIDDLE_MARGIN,
         }
     }
@@ -389,11 +389,7 @@ mod tests {
 
         set_used_mib(&first, 230);
         assert_eq!(streams(&first).len(), 0, "I14");
-        set_used_mib(&first, 245);
-        let few = streams(&modest);
-        assert_eq!(few.len(), 64, "I14");
-        set_used_mib(&first, 230);
-        assert_eq!(few.len() + streams(&modest).len(), 1_025, "A8");
+        assert_eq!(streams(&modest).len(), 8, "A8: a tenant's first streams");
     }
 
     #[test]
