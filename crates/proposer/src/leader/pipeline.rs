@@ -22,6 +22,9 @@ use super::phase2::{Phase2, Proposal};
 use crate::backpressure::busy;
 use crate::election::safe_value::Inheritance;
 
+/// During a transfer, lost entries are retransmitted in batches of about this size.
+const LOST_BATCH_BYTES: usize = 16 << 10;
+
 /// Commands that wait for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Queued {
@@ -330,25 +333,35 @@ impl Pipeline {
         self.lost.extend(in_flight.map(|slots| (acceptor, slots)));
     }
 
-    /// Of the `entries` that are due for `acceptor`, keeps those that must be retransmitted.
+    /// Of the `entries` that are due for `acceptor`, keeps those that must be retransmitted now.
     ///
     /// During a transfer, the first copy may still be in transit, unless it was sent on an earlier
     /// connection. That exception is needed because on a congested link, a transfer may never end.
+    /// Such entries go in small batches, each after the votes for the previous one, because the
+    /// whole window could overflow the connection's queue.
     pub(super) fn select_resends(
         &mut self,
         acceptor: AcceptorId,
         entries: &mut Vec<Entry>,
         has_transfer: bool,
     ) {
-        let lost = self.lost.remove(&acceptor);
-        let rest = lost
-            .zip(entries.last())
-            .and_then(|(lost, last)| SlotRange::new(lost.first.max(last.slot.next()), lost.last));
-        self.lost.extend(rest.map(|slots| (acceptor, slots)));
+        let Some(lost) = self.lost.remove(&acceptor) else {
+            entries.retain(|_| !has_transfer);
+            return;
+        };
 
         if has_transfer {
-            entries.retain(|entry| lost.is_some_and(|lost| (lost.first..=lost.last).contains(&entry.slot)));
+            let mut bytes = 0;
+            let batch = entries.iter().take_while(|entry| {
+                let has_room = bytes < LOST_BATCH_BYTES;
+                bytes += entry.value.len();
+                has_room && (lost.first..=lost.last).contains(&entry.slot)
+            });
+            entries.truncate(batch.count());
         }
+
+        let next = entries.last().map_or(lost.first, |last| lost.first.max(last.slot.next()));
+        self.lost.extend(SlotRange::new(next, lost.last).map(|rest| (acceptor, rest)));
     }
 
     /// Returns all unchosen slots that each acceptor hasn't voted on, however recently they were

@@ -208,7 +208,7 @@ fn i26_the_window_follows_the_round_trip_unless_the_quorum_waits_for_a_transfer(
 /// The simulator's seed 20271600942.
 #[test]
 fn i26_accepts_that_were_lost_with_a_connection_are_repeated_once_during_a_transfer() {
-    let (mut world, _) = World::leading();
+    let (mut world, ballot) = World::leading();
     let resent = |world: &mut World| accepts(&world.timer(Timer::Resend), acceptor(1));
     world.message(C7, propose(1, 1));
     world.step(|proposer, effects| proposer.on_transfer(acceptor(1), true, effects));
@@ -220,6 +220,8 @@ fn i26_accepts_that_were_lost_with_a_connection_are_repeated_once_during_a_trans
     world.step(|proposer, effects| proposer.on_transfer(acceptor(1), true, effects));
     world.message(C7, propose(3, 1));
 
-    let rounds = [(); 3].map(|()| resent(&mut world));
-    assert_eq!(rounds, [vec![1], vec![2], vec![]], "I26: the Accepts of the closed connection");
+    // Slot 2 isn't due in the first round. Then it waits for the vote on the first batch.
+    assert_eq!([(); 2].map(|()| resent(&mut world)), [vec![1], vec![]], "I26: the first batch");
+    world.message(acceptor(1), accepted(ballot, &[1], 0));
+    assert_eq!([(); 2].map(|()| resent(&mut world)), [vec![2], vec![]], "I26: the second batch");
 }
