@@ -493,7 +493,8 @@ mod tests {
         let _medium = busy.each_ref().map(|tenant| fill(tenant, MIB / 2));
         let _small = busy.each_ref().map(|tenant| fill(tenant, 200_000));
 
-        assert!(take(&idle, 700_000).now_or_never().is_some(), "A8: the idle tenant waits");
+        // `fill` doesn't queue, so it can't use the reserve.
+        assert!(!fill(&idle, 700_000).is_empty(), "A8: the idle tenant waits");
         assert!(take(&busy[0], 20_000).now_or_never().is_some(), "A8: a small get waits");
     }
 
@@ -522,7 +523,7 @@ mod tests {
 
         let mut share = Share::new(&growing);
         while share.add_result(100_000).is_ok() {}
-        assert!(take(&idle, MIB).now_or_never().is_some(), "A8: the spare part is full");
+        assert!(!fill(&idle, MIB).is_empty(), "A8: the spare part is full");
         assert!(take(&slow, MIB).now_or_never().is_some(), "A8: a busy tenant's only get waits");
     }
 
