@@ -286,7 +286,8 @@ async fn i14_a_full_gateway_returns_the_memory_of_ended_watches() {
             streams.push(stream);
         }
         for stream in &mut streams[first..] {
-            is_refused |= stream.next::<WatchResponse>().await.unwrap().unwrap().canceled;
+            // Either the stream or its watch may be refused.
+            is_refused |= stream.next::<WatchResponse>().await.into_iter().flatten().all(|it| it.canceled);
         }
     }
     let full_mib = resident_mib();
