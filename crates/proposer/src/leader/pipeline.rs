@@ -24,6 +24,9 @@ use crate::election::safe_value::Inheritance;
 
 /// During a transfer, lost entries are retransmitted in batches of about this size.
 const LOST_BATCH_BYTES: usize = 16 << 10;
+/// An overloaded queue accepts no proposals while its oldest command has waited this long. By then,
+/// a client has retried the command.
+const STANDING_QUEUE_MS: u64 = 1_000;
 
 /// Commands that wait for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -73,6 +76,8 @@ pub struct Pipeline {
     opened_bytes: u64,
     /// The value of `opened_bytes` at the end of the previous resend round.
     last_round_bytes: u64,
+    /// Whether the latest proposal found the queue overloaded.
+    is_overloaded: bool,
     /// The header of new batches.
     header: Option<BatchHeader>,
     /// Preallocated memory for the next batches.
@@ -102,6 +107,7 @@ impl Pipeline {
             resend_round: 0,
             opened_bytes: 0,
             last_round_bytes: 0,
+            is_overloaded: false,
             header: None,
             buffer: BytesMut::new(),
             parts: Vec::new(),
@@ -185,7 +191,11 @@ impl Pipeline {
     ) -> Result<(), ProposeRefusal> {
         let max_commands = u32::try_from(tuning.batch_commands).unwrap_or(u32::MAX);
         let max_bytes = usize::try_from(tuning.batch_bytes).unwrap_or(usize::MAX);
-        if self.queued_bytes + commands.len() as u64 > tuning.queue_bytes || self.is_backed_up() {
+
+        // If a slot takes longer than a resend round, most rounds open none, and say nothing about
+        // the overload. So it lasts until the queue's delay is short again, as in CoDel.
+        self.is_overloaded = self.is_backed_up() || (self.is_overloaded && self.has_standing_queue(tuning));
+        if self.queued_bytes + commands.len() as u64 > tuning.queue_bytes || self.is_overloaded {
             return Err(busy(tuning));
         }
 
@@ -212,6 +222,11 @@ impl Pipeline {
     fn is_backed_up(&self) -> bool {
         let waited = self.queue.front().is_some_and(|first| first.since + 2 <= self.resend_round);
         waited && self.last_round_bytes > 0 && self.queued_bytes > 2 * self.last_round_bytes
+    }
+
+    fn has_standing_queue(&self, tuning: &Tuning) -> bool {
+        let rounds = self.queue.front().map_or(0, |first| self.resend_round - first.since);
+        rounds * tuning.times.resend_ms >= STANDING_QUEUE_MS
     }
 
     /// Sets the header of new batches. If `time_us` is `None`, batches get no header.

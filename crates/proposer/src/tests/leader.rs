@@ -75,6 +75,34 @@ fn a_full_queue_is_busy_and_a_malformed_proposal_is_refused() {
     assert_eq!(refusals(&world.message(C7, malformed)), vec![(5, ProposeRefusal::Malformed)]);
 }
 
+/// The simulator's seed 20271706799.
+#[test]
+fn i15_an_overloaded_queue_stays_busy_between_slow_slots() {
+    let (mut world, ballot) = World::leading();
+    let mut tag = 0;
+    let mut is_refused = |world: &mut World| {
+        tag += 1;
+        !refusals(&world.message(ClientId(tag).into(), propose(tag, 1))).is_empty()
+    };
+    let choose = |world: &mut World, slot: u64| {
+        [1, 2].into_iter().for_each(|id| drop(world.message(acceptor(id), accepted(ballot, &[slot], 0))));
+    };
+    let wait = |world: &mut World, rounds: u64| (0..rounds).for_each(|_| drop(world.timer(Timer::Resend)));
+
+    (0..40).for_each(|_| assert!(!is_refused(&mut world)));
+    wait(&mut world, 1_000_u64.div_ceil(Tuning::default().times.resend_ms));
+    assert!(!is_refused(&mut world), "a stall is taken for an overload");
+
+    choose(&mut world, 1);
+    wait(&mut world, 1);
+    assert!(is_refused(&mut world));
+    wait(&mut world, 1);
+    assert!(is_refused(&mut world), "I15: the queue grows while no slot opens");
+
+    (2..=11).for_each(|slot| choose(&mut world, slot));
+    assert!(!is_refused(&mut world), "the overload outlasts the queue");
+}
+
 #[test]
 fn a_queue_that_needs_more_than_two_resend_rounds_is_busy() {
     let (mut world, ballot) = World::leading();
