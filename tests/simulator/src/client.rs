@@ -406,6 +406,8 @@ impl<T: Tracer> World<T> {
                     probe.left = 0
                 }
                 Some(_) => {}
+                // Another client may compact between two pages of a list (D14).
+                None if is_overtaken_list(&call.what, &ended) => {}
                 None => {
                     check(is_ok, "I15", || format!("a call that began after the faults ended as {ended:?}"))?
                 }
@@ -442,4 +444,12 @@ impl<T: Tracer> World<T> {
             }
         }
     }
+}
+
+/// Whether a list has failed because the revision of its first page was compacted meanwhile.
+fn is_overtaken_list(what: &What, ended: &CallResult) -> bool {
+    let (What::List(listing), Err(CallError::Failed(Failure::Compacted { oldest }))) = (what, ended) else {
+        return false;
+    };
+    listing.query.revision.is_some_and(|revision| revision < *oldest)
 }
