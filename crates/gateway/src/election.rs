@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::Stream;
 use synod_client::txn::{Action, Comparison, Predicate, Txn};
-use synod_client::{Committed, KeyRange, LeaseId, Record};
+use synod_client::{CallError, Committed, KeyRange, KeyValue, LeaseId, Observer, Record};
 use synod_protocol::message::Consistency;
 use tonic::Status;
 
@@ -124,8 +124,8 @@ impl CallContext {
 
 /// Waits for `leader`. An election may have no leader for a long time, so `share` gives up any
 /// memory that it has waited for, unless a leader is found soon.
-async fn next_leader<T>(leader: impl Future<Output = T>, share: &mut Share) -> T {
-    let mut leader = std::pin::pin!(leader);
+async fn next_leader(observer: &mut Observer, share: &mut Share) -> Result<KeyValue, CallError> {
+    let mut leader = std::pin::pin!(observer.next_ticket());
     if let Ok(found) = tokio::time::timeout(REQUEST_TIMEOUT, &mut leader).await {
         return found;
     }
@@ -139,19 +139,20 @@ pub(crate) fn observe(
     request: &LeaderRequest,
 ) -> impl Stream<Item = Result<LeaderResponse, Status>> + use<> {
     let name = Bytes::copy_from_slice(&request.name);
-    let observer = ctx.client.wait_queue(&name).observe();
+    // Boxed, because `try_unfold` has room for two copies, and there may be many observers (I14).
+    let observer = Box::new(ctx.client.wait_queue(&name).observe());
     futures::stream::try_unfold((ctx, name, observer, None), |(ctx, name, mut observer, written)| async {
         drop(written);
         let mut share = Share::new(&ctx.limiter);
         // The value counts until it is written, and the next one is asked for.
         let leader = loop {
-            let leader = next_leader(observer.next_ticket(), &mut share).await.map_err(EtcdError::from)?;
+            let leader = next_leader(&mut observer, &mut share).await.map_err(EtcdError::from)?;
             if share.add_buffer(leader.record.value.len()).is_ok() {
                 break leader;
             }
             drop(leader);
-            share.wait_to_retry(0).await?;
-            observer = ctx.client.wait_queue(&name).observe();
+            Box::pin(share.wait_to_retry(0)).await?;
+            *observer = ctx.client.wait_queue(&name).observe();
         };
 
         let header = ctx.header(leader.record.stamp.modified);

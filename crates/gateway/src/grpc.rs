@@ -113,7 +113,7 @@ impl RequestReader {
             .headers_mut()
             .extend(encoding.map(|value| (HeaderName::from_static("grpc-encoding"), value)));
 
-        stream::try_unfold(self, |mut reader| async {
+        stream::try_unfold(Box::new(self), |mut reader| async {
             let Some(next) = reader.next_frame().await? else { return Ok(None) };
             // A stream is charged but never waits here, because it may be renewing leases.
             reader.limiter.charge(next.len());

@@ -217,13 +217,14 @@ impl Renewals {
                 self.begin_batch().await;
             }
 
-            match timeout(OVERLAP_AFTER, self.attempts.next()).await {
+            // The timers are boxed, so that an idle stream's future is small.
+            match Box::pin(timeout(OVERLAP_AFTER, self.attempts.next())).await {
                 Err(_) => {}
                 Ok(None) => return self.end.take().transpose().map(|_| None),
                 // A renewal may be repeated. A client whose requests have ended waits for an answer
                 // as in a unary call, and a stream that asks for a leader is ended by its guard.
                 Ok(Some(Err(error))) if error.is_outage() && self.end.is_none() => {
-                    sleep(RETRY_PAUSE).await;
+                    Box::pin(sleep(RETRY_PAUSE)).await;
                     self.repeat_batches();
                 }
                 Ok(Some(renewed)) => {
@@ -238,6 +239,8 @@ impl Renewals {
     async fn begin_batch(&mut self) {
         let mut batch = Batch { leases: Vec::new(), memory: self.ctx.limiter.empty_reservation() };
         if self.batches.is_empty() && self.end.is_none() {
+            // Most streams are idle most of the time, and there may be tens of thousands (I14).
+            self.batches.shrink_to_fit();
             let first = self.requests.next().await;
             self.add(first, &mut batch);
         }
@@ -299,7 +302,7 @@ pub(crate) fn keep_alive(
         attempts: FuturesOrdered::new(),
         answered: None,
     };
-    stream::try_unfold(renewals, |mut renewals| async {
+    stream::try_unfold(Box::new(renewals), |mut renewals| async {
         Ok(renewals.next().await?.map(|responses| (responses, renewals)))
     })
 }

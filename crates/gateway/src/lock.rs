@@ -48,14 +48,15 @@ impl CallContext {
     ) -> Result<(Ticket, LeaseId, Revision), EtcdError> {
         let id = match parse_lease_id(id) {
             Some(id) => id,
-            None => self.client.grant(DEFAULT_LEASE_TTL).await?,
+            None => Box::pin(self.client.grant(DEFAULT_LEASE_TTL)).await?,
         };
 
         // If the client's token becomes invalid during the wait, the client can't remove its ticket
         // any more. So abandoned tickets are removed with the gateway's own permissions.
         let queue = self.client.wait_queue(name).cleaned_up_by(&self.admin_client);
+        let login = &login;
         let confirm = move || {
-            let login = login.clone();
+            let login = login.clone().map(Box::new);
             async move {
                 match login {
                     Some(mut login) => login.confirm().await,
@@ -65,7 +66,7 @@ impl CallContext {
         };
 
         let acquire = || async {
-            match queue.acquire_checked(id, value.clone(), confirm.clone()).await {
+            match queue.acquire_checked(id, value.clone(), confirm).await {
                 Err(RecipeError::Call(error)) => Err(error),
                 other => Ok(other),
             }

@@ -198,7 +198,8 @@ impl Observer {
                     return Err(error);
                 }
             }
-            let (leader, revision) = self.queue.leader().await?;
+            // Boxed, because a gateway keeps this future for each of thousands of observers.
+            let (leader, revision) = Box::pin(self.queue.leader()).await?;
             self.watch = Some(self.queue.watch_after(revision));
             if let Some(leader) = leader.filter(|leader| self.last_ticket != Some(hash_of(leader))) {
                 self.last_ticket = Some(hash_of(&leader));

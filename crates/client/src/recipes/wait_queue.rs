@@ -287,19 +287,23 @@ impl WaitQueue {
         value: Option<Bytes>,
         check: impl Fn() -> F,
     ) -> Result<Result<(Ticket, Revision), E>, RecipeError> {
+        // A gateway keeps this future for each of thousands of waiters, so short steps are boxed.
         let acquired = async {
             loop {
-                if let Some(ticket) = self.adopt(lease).await? {
+                if let Some(ticket) = Box::pin(self.adopt(lease)).await? {
                     match ticket.wait(value.as_ref(), &check).await {
                         // The request that created the ticket may have given up and removed it.
                         // While the lease exists, join the queue again.
-                        Err(RecipeError::Lost) if self.client.granted(lease).await?.is_some() => continue,
+                        Err(RecipeError::Lost) if Box::pin(self.client.granted(lease)).await?.is_some() => {
+                            continue;
+                        }
                         first => return Ok(first?.map(|revision| (ticket, revision))),
                     }
                 }
 
                 let (report, reported) = oneshot::channel();
-                let created = self.create_guarded(reported, lease, value.clone().unwrap_or_default());
+                let created =
+                    Box::pin(self.create_guarded(reported, lease, value.clone().unwrap_or_default()));
                 if let Some(ticket) = created.await? {
                     let checked = ticket.wait(None, &check).await?;
                     if checked.is_ok() {
@@ -355,7 +359,7 @@ impl WaitQueue {
 
         let (reply, replied) = oneshot::channel();
         cleaner.background().runtime().spawn(async move {
-            let created = create(&client, key.clone(), lease, value).await;
+            let created = Box::pin(create(&client, key.clone(), lease, value)).await;
             if let Ok(Some(made)) = created {
                 let untouched =
                     Txn::new().when(KeyRange::one(key.clone()), Predicate::Modified(Comparison::Equal, made));
@@ -591,7 +595,7 @@ impl Ticket {
                     if let Err(refused) = check().await {
                         return Ok(Err(refused));
                     }
-                    self.claim(value, revision).await.map_err(RecipeError::Call)
+                    Box::pin(self.claim(value, revision)).await.map_err(RecipeError::Call)
                 }
                 waited => waited,
             };
@@ -612,7 +616,7 @@ impl Ticket {
     /// If this ticket is first, returns the revision at which the queue was read. Otherwise waits
     /// until this ticket or its predecessor is gone, and returns `None`.
     async fn wait_once(&self) -> Result<Option<Revision>, RecipeError> {
-        let Position { predecessor, revision } = self.position().await?.ok_or(RecipeError::Lost)?;
+        let Position { predecessor, revision } = Box::pin(self.position()).await?.ok_or(RecipeError::Lost)?;
         let Some(predecessor) = predecessor else {
             return Ok(Some(revision));
         };

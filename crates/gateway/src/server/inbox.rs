@@ -181,8 +181,8 @@ impl Unread {
     /// Drops the buffered data, and marks the request as abandoned so that later data is dropped
     /// too.
     fn discard(&mut self) {
+        self.chunks = VecDeque::new();
         if self.bytes > 0 {
-            self.chunks = VecDeque::new();
             self.tail = BytesMut::new();
             self.release(self.bytes);
         }
@@ -206,6 +206,9 @@ impl hyper::body::Body for Reader {
         if let Some(end) = &unread.end {
             return Poll::Ready(end.clone().err().map(Err));
         }
+
+        // A stream may stay idle for a long time (I14).
+        unread.chunks.shrink_to_fit();
         unread.reader = Some(context.waker().clone());
         Poll::Pending
     }
