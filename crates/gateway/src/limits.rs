@@ -109,7 +109,7 @@ pub(crate) struct CallerLimiter {
     large_bytes: AtomicUsize,
     /// The rest of the tenant's quota use: its memory for each [kind](quota_total::Lasting) of
     /// lasting work.
-    lasting: [AtomicUsize; 2],
+    lasting: [AtomicUsize; 4],
     /// The sum of the tenant's [`CallOverhead`](memory_quota::CallOverhead)s.
     overhead_bytes: AtomicUsize,
     /// The number of the tenant's responses that hold part of the response budget.
@@ -388,10 +388,10 @@ mod tests {
         let roomy = Limiters::measured(&Tuning::default(), MemoryGauge::unmeasured(Some(64 << 20)));
         assert_eq!(watch_all(&roomy).len(), 20_000, "A8: free memory is left unused");
 
-        // Each tenant gets eight watches, and further ones stop at a quarter of the memory.
+        // Each tenant gets eight watches, and further ones stop at a thirty-second of the memory.
         let full = Limiters::measured(&Tuning::default(), MemoryGauge::new(Some(64 << 20)));
         let count = watch_all(&full).len();
-        assert!((5_200..5_600).contains(&count), "I14: {count} watches");
+        assert!((2_000..2_200).contains(&count), "I14: {count} watches");
     }
 
     #[test]

@@ -100,6 +100,14 @@ impl Drop for Registration {
 }
 
 impl PollRegistry {
+    /// Whether a poll for these keys is in flight, at any position.
+    pub(crate) fn has_poll(&self, keys: &KeyRange, old_values: OldValues) -> bool {
+        let cursor = WatchCursor::default();
+        let first = Position { keys: keys.clone(), old_values, cluster_generation: 0, cursor };
+        let polls = lock(&self.0);
+        polls.range(first..).next().is_some_and(|(it, _)| it.keys == *keys && it.old_values == old_values)
+    }
+
     /// Joins the poll that starts at `position`, or starts such a poll if there is none.
     fn join(self: &Arc<Self>, client: &Client, position: &Position) -> Result<Arc<Poll>, CallError> {
         if let Some(poll) = lock(&self.0).get(position).and_then(Weak::upgrade) {

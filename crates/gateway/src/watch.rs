@@ -35,7 +35,7 @@ use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use response_queue::{ResponseSender, response_queue};
-use watcher::{Watcher, WatcherCommand, as_go_prints, cancel_reason};
+use watcher::{Watcher, WatcherCommand, as_go_prints, cancel_reason, old_values};
 
 use crate::authentication::identity::Login;
 use crate::context::CallContext;
@@ -312,7 +312,9 @@ impl WatchSession {
         let bytes = SMALL_MESSAGE_BYTES + 3 * (create.key.len() + create.range_end.len());
         // Schedule before any refusal, or repeated refused requests would escape fair scheduling.
         self.ctx.limiter.take_turn(bytes).await;
-        let Some(reservation) = self.ctx.limiter.reserve_lasting(Lasting::Watch, bytes).await else {
+        let is_shared = self.ctx.watch_polls.has_poll(&keys, old_values(&create));
+        let kind = if is_shared { Lasting::SharedWatch } else { Lasting::Watch };
+        let Some(reservation) = self.ctx.limiter.reserve_lasting(kind, bytes).await else {
             return self.refuse(cancel_reason(&self.ctx, &self.origin, EtcdError::MemoryQuota)).await;
         };
         if let Some(reason) = self.reason(id, &create, &keys, is_restricted).await {

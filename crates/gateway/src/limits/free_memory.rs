@@ -50,10 +50,10 @@ impl FreeMemory {
         self.free_bytes.load(Relaxed) >= bytes || self.measure() >= bytes
     }
 
-    /// Like `has_fraction`, but memory that the allocator has returned to the kernel is free, even
-    /// if an rlimit still counts it. If too little is free, asks the allocator to return more.
-    pub(super) fn has_reusable_fraction(&self, divisor: u64) -> bool {
-        let has_enough = self.left_by(self.gauge.resident_bytes()) >= self.limit_bytes / divisor;
+    /// Like `has_bytes`, but memory that the allocator has returned to the kernel is free, even if
+    /// an rlimit still counts it. If too little is free, asks the allocator to return more.
+    pub(super) fn has_reusable_bytes(&self, bytes: u64) -> bool {
+        let has_enough = self.left_by(self.gauge.resident_bytes()) >= bytes;
         if !has_enough {
             self.gauge.hasten_release();
         }

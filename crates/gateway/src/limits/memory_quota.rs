@@ -28,6 +28,8 @@ pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
 /// The size of a [`CallOverhead`]. With `SMALL_MESSAGE_BYTES`, one covers a waiting put or get, and
 /// two cover a waiting list.
 const CALL_OVERHEAD_BYTES: usize = 3_500;
+/// While memory is scarce, a large write counts this many times towards the write window.
+const SCARCE_WRITE_FACTOR: usize = 4;
 
 /// Counts the tasks and library buffers of one RPC, from its arrival until this value is dropped.
 ///
@@ -136,7 +138,8 @@ impl CallerLimiter {
     /// Waits until the tenant may send a large write of `bytes` to the cluster. The quota counts a
     /// request once, but a write in flight is copied several times on its way into the log.
     pub(crate) async fn begin_write(&self, bytes: usize) -> Option<[SemaphorePermit<'_>; 2]> {
-        let bytes = bytes.min(self.shared.tenant_write_bytes) as u32;
+        let factor = if self.shared.quota_total.is_scarce() { SCARCE_WRITE_FACTOR } else { 1 };
+        let bytes = bytes.saturating_mul(factor).min(self.shared.tenant_write_bytes) as u32;
         Some([
             self.writes.acquire_many(bytes).await.ok()?,
             self.shared.writes.acquire_many(bytes).await.ok()?,
@@ -159,8 +162,7 @@ impl CallerLimiter {
             return None;
         }
 
-        let max_bytes =
-            if kind == Lasting::Watch { self.watch_quota_bytes() } else { self.shared.quota_bytes };
+        let max_bytes = if kind.is_watch() { self.watch_quota_bytes() } else { self.shared.quota_bytes };
         if self.charged_bytes().saturating_add(bytes) > max_bytes {
             return None;
         }
@@ -304,7 +306,7 @@ impl Reservation {
                 let reservation = Arc::clone(&reservation);
                 async move {
                     if bytes > SMALL_MESSAGE_BYTES {
-                        reservation.limiter.take_turn(bytes).await;
+                        Box::pin(reservation.limiter.take_turn(bytes)).await;
                     }
                     Ok(frame.map_data(|bytes| keep_with(bytes, reservation)))
                 }

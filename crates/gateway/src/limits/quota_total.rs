@@ -12,6 +12,7 @@
 //!
 //! Watches and long-lived RPCs are [`Lasting`]. Only the measurement limits their sum, because they
 //! would otherwise keep the common limit from their tenants' requests for as long as they last.
+//! Each needs some free memory as its *headroom*, and one more is admitted if all have theirs.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicIsize, AtomicUsize};
@@ -42,9 +43,9 @@ const WATCH_FACTOR: usize = 2;
 /// A tenant with several large requests, or many thousands of waiting ones, must leave this
 /// fraction of the memory free: a fifth. Such requests take more memory while they are served.
 const BUSY_MARGIN: u64 = 5;
-/// The same for a tenant's first large request, and for long-lived RPCs.
+/// The same for a tenant's first large request.
 const MIDDLE_MARGIN: u64 = 8;
-/// The same for the waiting requests of modest tenants, and for watches.
+/// The same for the waiting requests of modest tenants.
 const LAST_MARGIN: u64 = 16;
 
 /// How long a watch waits for the memory of ended watches, and how often it checks meanwhile.
@@ -55,16 +56,32 @@ const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lasting {
     Watch,
-    /// A long-lived RPC, such as a watch stream or a lock's waiter.
-    Call,
+    /// A watch of the same keys as another, with which it shares its polls.
+    SharedWatch,
+    /// A stream of watches, of lease renewals, or of an election's leaders.
+    Stream,
+    /// An RPC that waits for a lock or for leadership.
+    Waiter,
 }
 
 impl Lasting {
+    pub(super) fn is_watch(self) -> bool {
+        matches!(self, Lasting::Watch | Lasting::SharedWatch)
+    }
+
     /// The memory that it really takes if it is charged `bytes`.
     fn real_bytes(self, bytes: usize) -> usize {
+        if self.is_watch() { bytes.saturating_mul(WATCH_FACTOR) } else { bytes }
+    }
+
+    /// The memory that must stay free for it. That covers its growth after its admission, and
+    /// leaves memory for requests, connections and the store's caches.
+    fn headroom_bytes(self) -> usize {
         match self {
-            Lasting::Watch => bytes.saturating_mul(WATCH_FACTOR),
-            Lasting::Call => bytes,
+            // A poll takes more memory after its first event. A waiter starts its polls only once
+            // it is in the queue, so a burst of waiters is admitted before it has grown.
+            Lasting::Watch | Lasting::Waiter => 2 << 10,
+            Lasting::SharedWatch | Lasting::Stream => 1 << 10,
         }
     }
 }
@@ -104,8 +121,8 @@ pub(super) struct QuotaTotal {
     large_bytes: AtomicUsize,
     /// Like `large_bytes`, but each tenant adds at most `SCARCE_BYTES`.
     scarce_bytes: AtomicUsize,
-    /// The sum of all tenants' watches.
-    watch_bytes: AtomicUsize,
+    /// The headroom of all that is `Lasting`.
+    headroom_bytes: AtomicUsize,
     /// The real memory of all that is `Lasting`. It is exact, whereas `Steps` omit each tenant with
     /// less than a step, and hundreds of those can fill the memory.
     lasting_bytes: AtomicUsize,
@@ -124,7 +141,7 @@ impl QuotaTotal {
             free,
             large_bytes: 0.into(),
             scarce_bytes: 0.into(),
-            watch_bytes: 0.into(),
+            headroom_bytes: 0.into(),
             lasting_bytes: 0.into(),
             peak_lasting_bytes: 0.into(),
         }
@@ -173,20 +190,26 @@ impl QuotaTotal {
         is_assured(&self.scarce_bytes) || self.free.has_fraction(MIDDLE_MARGIN)
     }
 
+    /// Whether too little memory is free for the usual number of large requests.
+    pub(super) fn is_scarce(&self) -> bool {
+        self.free.recent_bytes() < self.free.limit_bytes / BUSY_MARGIN
+    }
+
     /// Whether the measured memory has room for `bytes` of a new watch or long-lived RPC. Its
     /// tenant has `own_bytes` of that kind already.
     ///
     /// The memory of ended ones looks used until the allocator returns it. One that replaces them
     /// waits for that, because etcd's clients don't retry a refused watch.
     pub(super) async fn finds_memory(&self, kind: Lasting, own_bytes: usize, bytes: usize) -> bool {
-        let assured_bytes = if kind == Lasting::Watch { ASSURED_WATCH_BYTES } else { ASSURED_CALL_BYTES };
+        let assured_bytes = if kind.is_watch() { ASSURED_WATCH_BYTES } else { ASSURED_CALL_BYTES };
         if own_bytes.saturating_add(bytes) <= assured_bytes {
             return true;
         }
 
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
-            if !self.was_crowded() || self.free.has_bytes(self.margin_bytes(kind)) {
+            let headroom_bytes = (self.headroom_bytes.load(Relaxed) + kind.headroom_bytes()) as u64;
+            if self.has_headroom(headroom_bytes) {
                 return true;
             }
 
@@ -194,7 +217,8 @@ impl QuotaTotal {
             if lasting_bytes.saturating_add(kind.real_bytes(bytes)) > self.peak_lasting_bytes.load(Relaxed) {
                 return false;
             }
-            if self.free.has_reusable_fraction(LAST_MARGIN) {
+            // The ended ones may have used up most of their headroom.
+            if self.free.has_reusable_bytes(headroom_bytes / 4) {
                 return true;
             }
 
@@ -207,34 +231,34 @@ impl QuotaTotal {
         }
     }
 
-    /// The memory that a new watch or long-lived RPC must leave free.
-    fn margin_bytes(&self, kind: Lasting) -> u64 {
-        let limit_bytes = self.free.limit_bytes;
-        match kind {
-            // Each watch takes about 1 kB more with its first event.
-            Lasting::Watch => limit_bytes / LAST_MARGIN + self.watch_bytes.load(Relaxed) as u64 / 2,
-            // New connections must still fit, and they need a sixteenth.
-            Lasting::Call => limit_bytes / MIDDLE_MARGIN,
+    /// Whether `bytes` are free, or too little is `Lasting` for a refusal to make a difference.
+    fn has_headroom(&self, bytes: u64) -> bool {
+        if self.was_crowded() {
+            return self.free.has_bytes(bytes);
         }
+
+        // Something else, such as the store, may fill the memory. An rlimit still counts what that
+        // has freed, so the resident memory decides.
+        self.has_few_lasting() || self.free.has_bytes(bytes) || self.free.has_reusable_bytes(bytes)
+    }
+
+    fn has_few_lasting(&self) -> bool {
+        self.lasting_bytes.load(Relaxed) as u64 <= self.free.limit_bytes / 32
     }
 
     pub(super) fn add_lasting(&self, kind: Lasting, bytes: usize) {
-        if kind == Lasting::Watch {
-            self.watch_bytes.fetch_add(bytes, Relaxed);
-        }
+        self.headroom_bytes.fetch_add(kind.headroom_bytes(), Relaxed);
 
         let before = self.lasting_bytes.fetch_add(kind.real_bytes(bytes), Relaxed);
         let after = before + kind.real_bytes(bytes);
         self.peak_lasting_bytes.fetch_max(after, Relaxed);
-        if before / STEP_BYTES != after / STEP_BYTES && self.was_crowded() {
+        if before / STEP_BYTES != after / STEP_BYTES && (!self.has_few_lasting() || self.was_crowded()) {
             self.free.measure();
         }
     }
 
     pub(super) fn remove_lasting(&self, kind: Lasting, bytes: usize) {
-        if kind == Lasting::Watch {
-            self.watch_bytes.fetch_sub(bytes, Relaxed);
-        }
+        self.headroom_bytes.fetch_sub(kind.headroom_bytes(), Relaxed);
         self.lasting_bytes.fetch_sub(kind.real_bytes(bytes), Relaxed);
     }
 
@@ -380,16 +404,44 @@ mod tests {
     async fn i14_long_lived_calls_stop_only_when_the_memory_is_nearly_full() {
         let [first, second, modest] = tenants();
         let streams = |tenant: &Arc<CallerLimiter>| {
-            let reserve = |_| tenant.reserve_lasting(Lasting::Call, 8 << 10).now_or_never().flatten();
+            let reserve = |_| tenant.reserve_lasting(Lasting::Stream, 8 << 10).now_or_never().flatten();
             Vec::from_iter((0..11_000).map_while(reserve))
         };
         let held = [streams(&first), streams(&second)];
         assert_eq!(held.each_ref().map(Vec::len), [11_000, 11_000], "A8: free memory is left unused");
         assert!(first.reserve(1 << 20).is_ok(), "A8: a tenant is locked out by its streams");
 
-        set_used_mib(&first, 230);
+        set_used_mib(&first, 235);
         assert_eq!(streams(&first).len(), 0, "I14");
         assert_eq!(streams(&modest).len(), 8, "A8: a tenant's first streams");
+    }
+
+    #[test]
+    fn i14_each_lasting_kind_leaves_its_headroom_beside_a_large_store() {
+        let admitted = |kind: Lasting, bytes, used_mib| {
+            let [tenant] = tenants();
+            set_used_mib(&tenant, used_mib);
+            let reserve = |_| tenant.reserve_lasting(kind, bytes).now_or_never().flatten();
+            Vec::from_iter((0..50_000).map_while(reserve)).len()
+        };
+        assert_eq!(admitted(Lasting::Watch, 2_048, 246), 5_120, "I14");
+        assert_eq!(admitted(Lasting::SharedWatch, 2_048, 246), 10_240, "A8");
+        assert_eq!(admitted(Lasting::Waiter, 8_192, 246), 5_120, "I14");
+        assert_eq!(admitted(Lasting::Stream, 8_192, 246), 10_240, "A8");
+
+        // Refusing a few would free too little.
+        assert_eq!(admitted(Lasting::Watch, 2_048, 256), 2_049, "A8");
+    }
+
+    #[tokio::test]
+    async fn i14_fewer_large_writes_are_in_flight_while_the_memory_is_full() {
+        let [tenant] = tenants();
+        let writes =
+            || Vec::from_iter((0..99).map_while(|_| tenant.begin_write(256 << 10).now_or_never())).len();
+        set_used_mib(&tenant, 200);
+        assert_eq!(writes(), 16, "A8: free memory is left unused");
+        set_used_mib(&tenant, 210);
+        assert_eq!(writes(), 4, "I14");
     }
 
     #[test]

@@ -64,7 +64,9 @@ async fn respond(
     let max_bytes = max_message_bytes(ctx.value_limit());
     let is_lasting = is_lasting(request.uri().path());
     let reservation = if is_lasting {
-        let lasting = Box::pin(ctx.limiter.reserve_lasting(Lasting::Call, lasting_call_bytes(&request)));
+        let is_waiter = is_one_of(request.uri(), &["/Lock", "/Campaign"]);
+        let kind = if is_waiter { Lasting::Waiter } else { Lasting::Stream };
+        let lasting = Box::pin(ctx.limiter.reserve_lasting(kind, lasting_call_bytes(&request)));
         lasting.await.ok_or(EtcdError::Busy)?.into_reservation()
     } else {
         ctx.limiter.reserve(SMALL_MESSAGE_BYTES)?
@@ -126,8 +128,11 @@ fn streaming_response<A: Framed>(
     batches: impl Stream<Item = Result<Vec<A>, Status>> + Send + 'static,
 ) -> Response<Body> {
     let needs_exact_message = guards.needs_leader;
-    let guarded = stream::try_unfold((Arc::clone(&ctx), guards, batches.boxed()), |mut state| async {
-        let (ctx, Guards { needs_leader, login }, batches) = &mut state;
+    // There may be many idle streams (I14). `try_unfold` has room for two copies of its state, so
+    // that is boxed, and so are the futures that only logins need.
+    let state = Box::new((Arc::clone(&ctx), guards, batches.boxed()));
+    let guarded = stream::try_unfold(state, |mut state| async {
+        let (ctx, Guards { needs_leader, login }, batches) = &mut *state;
         let next = async {
             if *needs_leader {
                 ctx.membership.poller().while_has_leader(batches.try_next().map_err(EtcdError::Other)).await
@@ -140,7 +145,7 @@ fn streaming_response<A: Framed>(
         // would miss that event.
         let revoked = async {
             match login {
-                Some(login) => login.revoked().await,
+                Some(login) => Box::pin(login.revoked()).await,
                 None => std::future::pending().await,
             }
         };
@@ -150,13 +155,8 @@ fn streaming_response<A: Framed>(
             () = revoked => return Err(EtcdError::BadToken.into()),
         };
 
-        while let Some(login) = login
-            && let Err(error) = login.confirm().await
-        {
-            if *needs_leader || !error.is_outage() {
-                return Err(error.into());
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
+        if let Some(login) = login {
+            Box::pin(confirm(login, *needs_leader)).await?;
         }
         Ok(next.map(|next| (next, state)))
     });
@@ -164,6 +164,16 @@ fn streaming_response<A: Framed>(
         origin.log_denial(ctx.user(), &status);
         if needs_exact_message { status } else { ctx.with_refusal(status) }
     }))
+}
+
+/// Confirms that a stream's token is still valid. Waits through an outage, unless `needs_leader`.
+async fn confirm(login: &mut Login, needs_leader: bool) -> Result<(), EtcdError> {
+    loop {
+        match login.confirm().await {
+            Err(error) if error.is_outage() && !needs_leader => tokio::time::sleep(RETRY_PAUSE).await,
+            confirmed => return confirmed,
+        }
+    }
 }
 
 /// Wraps each message in its own batch.

@@ -78,6 +78,10 @@ pub(super) fn as_go_prints(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
+pub(super) fn old_values(request: &WatchCreateRequest) -> OldValues {
+    if request.prev_kv { OldValues::Included } else { OldValues::Omitted }
+}
+
 /// Whether the event has no previous record, although its key existed before.
 fn lacks_previous(event: &WatchEvent) -> bool {
     event.before.is_none() && event.after.as_ref().is_none_or(|after| after.stamp.version > 1)
@@ -121,7 +125,7 @@ impl Watcher {
     ) -> Watcher {
         let after =
             parse_revision(request.start_revision).map_or(now, |first| Revision(first.0.saturating_sub(1)));
-        let old_values = if request.prev_kv { OldValues::Included } else { OldValues::Omitted };
+        let old_values = old_values(&request);
         let changes =
             SharedWatch::new(ctx.client.clone(), Arc::clone(&ctx.watch_polls), keys, old_values, after);
         Watcher {
