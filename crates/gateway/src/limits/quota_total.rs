@@ -45,7 +45,7 @@ const WATCH_FACTOR: usize = 2;
 const BUSY_MARGIN: u64 = 5;
 /// The same for a tenant's first large request.
 const MIDDLE_MARGIN: u64 = 8;
-/// The same for the waiting requests of modest tenants.
+/// The same for the waiting requests of modest tenants, and for replacements of ended watches.
 const LAST_MARGIN: u64 = 16;
 
 /// How long a watch waits for the memory of ended watches, and how often it checks meanwhile.
@@ -58,9 +58,9 @@ pub(crate) enum Lasting {
     Watch,
     /// A watch of the same keys as another, with which it shares its polls.
     SharedWatch,
-    /// A stream of watches, of lease renewals, or of an election's leaders.
+    /// A stream of watches or of lease renewals.
     Stream,
-    /// An RPC that waits for a lock or for leadership.
+    /// An RPC that waits for a lock, for leadership, or for an election's next leader.
     Waiter,
 }
 
@@ -79,7 +79,7 @@ impl Lasting {
     fn headroom_bytes(self) -> usize {
         match self {
             // A poll takes more memory after its first event. A waiter starts its polls only once
-            // it is in the queue, so a burst of waiters is admitted before it has grown.
+            // it is in the queue, and all observers of an election read its queue at once.
             Lasting::Watch | Lasting::Waiter => 2 << 10,
             Lasting::SharedWatch | Lasting::Stream => 1 << 10,
         }
@@ -217,8 +217,7 @@ impl QuotaTotal {
             if lasting_bytes.saturating_add(kind.real_bytes(bytes)) > self.peak_lasting_bytes.load(Relaxed) {
                 return false;
             }
-            // The ended ones may have used up most of their headroom.
-            if self.free.has_reusable_bytes(headroom_bytes / 4) {
+            if self.free.has_reusable_bytes(self.replacement_margin_bytes()) {
                 return true;
             }
 
@@ -240,6 +239,12 @@ impl QuotaTotal {
         // Something else, such as the store, may fill the memory. An rlimit still counts what that
         // has freed, so the resident memory decides.
         self.has_few_lasting() || self.free.has_bytes(bytes) || self.free.has_reusable_bytes(bytes)
+    }
+
+    /// The memory that must stay free while ended watches and RPCs are replaced. It is less than
+    /// their headroom, which they may have used.
+    fn replacement_margin_bytes(&self) -> u64 {
+        (self.peak_lasting_bytes.load(Relaxed) as u64 / 10).min(self.free.limit_bytes / LAST_MARGIN)
     }
 
     fn has_few_lasting(&self) -> bool {
@@ -483,7 +488,9 @@ mod tests {
         set_used_mib(&watcher, 232);
         assert_eq!(responses(), 62, "I14: the store's memory is ignored");
 
+        set_used_mib(&watcher, 100);
         let _watches = watches(&watcher, 30_000);
+        set_used_mib(&watcher, 232);
         assert_eq!(responses(), 31, "I14");
         set_used_mib(&watcher, 256);
         assert_eq!(responses(), 4, "A8: responses stop");

@@ -64,7 +64,7 @@ async fn respond(
     let max_bytes = max_message_bytes(ctx.value_limit());
     let is_lasting = is_lasting(request.uri().path());
     let reservation = if is_lasting {
-        let is_waiter = is_one_of(request.uri(), &["/Lock", "/Campaign"]);
+        let is_waiter = is_one_of(request.uri(), &["/Lock", "/Campaign", "/Observe"]);
         let kind = if is_waiter { Lasting::Waiter } else { Lasting::Stream };
         let lasting = Box::pin(ctx.limiter.reserve_lasting(kind, lasting_call_bytes(&request)));
         lasting.await.ok_or(EtcdError::Busy)?.into_reservation()
