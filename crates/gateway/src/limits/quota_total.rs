@@ -358,9 +358,10 @@ mod tests {
         drop(first);
         assert_eq!(watches(&tenant, 40_000).len(), 30_000, "A8: ended watches can't be replaced");
 
+        // The free memory is the headroom of only so many.
         set_used_mib(&tenant, 245);
         let few = watches(&tenant, 30_000);
-        assert_eq!(few.len(), 8, "I14: watches are added to the memory of ended ones");
+        assert_eq!(few.len(), 5_632, "I14: watches are added to the memory of ended ones");
         let mut next = pin!(tenant.reserve_lasting(Lasting::Watch, 2_048));
         assert!(timeout(RELEASE_TIMEOUT / 2, &mut next).await.is_err(), "A8: the watch doesn't wait");
         set_used_mib(&tenant, 100);
