@@ -294,10 +294,11 @@ impl QuorumReads {
     /// Resends to `acceptor` the rounds in flight that it hasn't answered. That includes rounds in
     /// which its reply wasn't counted because its disk seemed rolled back. The disk may be fine:
     /// the acceptor may have replied at disk position 400, just before another acceptor learned and
-    /// reported its position 500. A new reply then counts.
+    /// reported its position 500. A new reply then counts. The same holds if the acceptor has
+    /// replied with a disk that isn't the roster's, and has since restarted with the right one.
     pub(crate) fn resend_to(&self, acceptor: AcceptorId, rosters: &Rosters, effects: &mut Out) {
         let known = rosters.version();
-        for round in self.rounds.unanswered_by(acceptor) {
+        for round in self.rounds.unanswered_by(acceptor, rosters) {
             effects.send(acceptor, ToAcceptor::QuorumRead { round, known });
         }
     }

@@ -357,6 +357,15 @@ fn m1_an_answer_of_a_disk_that_is_no_member_is_not_counted() {
     assert_eq!(answers(&answer(&mut driver, 3, INCARNATION + 1, 2), C7), [(1, 2, some("old"))]);
 }
 
+#[test]
+fn i15_an_acceptor_that_answered_with_another_disk_is_asked_again() {
+    let (mut driver, _) = with_old();
+    driver.receive(C7, reads(&[1]));
+    (1..=2).for_each(|acceptor| assert_eq!(answer(&mut driver, acceptor, INCARNATION + 1, 2), []));
+    driver.receive(AcceptorId(3), reply(9, INCARNATION + 1, 2));
+    assert_eq!(rounds(&driver.fire(Timer::Round)), to_acceptors(&[3, 4, 5], INCARNATION + 1), "I15");
+}
+
 /// Members of which a round hasn't heard may have chosen values since.
 #[test]
 fn m8_a_reconfiguration_restarts_a_round_and_it_asks_the_next_roster_too() {

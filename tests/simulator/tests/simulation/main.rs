@@ -22,8 +22,16 @@ const MANY_SEEDS: u64 = 1_000;
 /// They run too, for a path that only about one seed in a thousand takes.
 const RARE_SEEDS: std::ops::Range<u64> = 1_951..1_976;
 /// Seeds that have found a bug which the seeds above miss.
-const REGRESSION_SEEDS: [u64; 5] =
-    [20_270_104_158, 20_270_107_941, 20_270_301_261, 20_270_400_182, 20_270_500_477];
+const REGRESSION_SEEDS: [u64; 8] = [
+    20_270_104_158,
+    20_270_107_941,
+    20_270_301_261,
+    20_270_400_182,
+    20_270_500_477,
+    20_271_706_799,
+    20_271_708_186,
+    20_271_802_839,
+];
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect(name))

@@ -236,10 +236,12 @@ impl<R> Rounds<R> {
         self.in_flight.iter().map(|round| (round.number, &round.reads[..]))
     }
 
-    /// The rounds in flight that have no reply from `acceptor` that counts.
-    pub(super) fn unanswered_by(&self, acceptor: AcceptorId) -> impl Iterator<Item = u64> {
+    /// The rounds in flight that have no reply from `acceptor` that counts in all of its rosters.
+    pub(super) fn unanswered_by(&self, acceptor: AcceptorId, rosters: &Rosters) -> impl Iterator<Item = u64> {
         let lacks_reply = move |round: &&Round<R>| {
-            round.replies.get(&acceptor).is_none_or(|(disk, _)| !round.counts(*disk))
+            let Some((disk, _)) = round.replies.get(&acceptor) else { return true };
+            let mut expected = rosters.all().filter_map(|roster| roster.disks.get(&acceptor));
+            !round.counts(*disk) || expected.any(|id| *id != disk.id)
         };
         self.in_flight.iter().filter(lacks_reply).map(|round| round.number)
     }
