@@ -290,27 +290,31 @@ impl WaitQueue {
         // A gateway keeps this future for each of thousands of waiters, so short steps are boxed.
         let acquired = async {
             loop {
-                if let Some(ticket) = Box::pin(self.adopt(lease)).await? {
-                    match ticket.wait(value.as_ref(), &check).await {
-                        // The request that created the ticket may have given up and removed it.
-                        // While the lease exists, join the queue again.
-                        Err(RecipeError::Lost) if Box::pin(self.client.granted(lease)).await?.is_some() => {
-                            continue;
-                        }
-                        first => return Ok(first?.map(|revision| (ticket, revision))),
-                    }
-                }
-
                 let (report, reported) = oneshot::channel();
-                let created =
-                    Box::pin(self.create_guarded(reported, lease, value.clone().unwrap_or_default()));
-                if let Some(ticket) = created.await? {
-                    let checked = ticket.wait(None, &check).await?;
-                    if checked.is_ok() {
-                        report.send(()).map_err(|()| RecipeError::Lost)?;
+                let join = Box::pin(async {
+                    match self.adopt(lease).await? {
+                        None => self.create_guarded(reported, lease, value.clone().unwrap_or_default()).await,
+                        adopted => Ok(adopted),
                     }
-                    return Ok(checked.map(|revision| (ticket, revision)));
+                });
+                let Some(ticket) = join.await? else { continue };
+
+                let is_adopted = ticket.is_adopted.load(Ordering::Relaxed);
+                let checked = match ticket.wait(value.as_ref(), &check).await {
+                    // The request that created the ticket may have given up and removed it. While
+                    // the lease exists, join the queue again.
+                    Err(RecipeError::Lost)
+                        if is_adopted && Box::pin(self.client.granted(lease)).await?.is_some() =>
+                    {
+                        continue;
+                    }
+                    checked => checked?,
+                };
+
+                if checked.is_ok() && !is_adopted {
+                    report.send(()).map_err(|()| RecipeError::Lost)?;
                 }
+                return Ok(checked.map(|revision| (ticket, revision)));
             }
         };
         acquired.await.map_err(|error| self.closed_or(error))
