@@ -149,6 +149,28 @@ impl Admission {
         Ok(())
     }
 
+    /// Throttles a client for whose watch events of `bytes` there is no memory. Charges nothing.
+    #[inline]
+    pub(crate) fn admit_events(&mut self, client: ClientId, bytes: u64) -> Result<(), Rejection> {
+        if self.budget.fits_events(client, bytes) {
+            return Ok(());
+        }
+        Err(Rejection::Throttled { retry_ms: self.budget.refuse(bytes) })
+    }
+
+    /// Charges the result of a watch, or throttles the client if there is no memory for its events.
+    /// The work of finding them is charged in both cases.
+    pub(crate) fn admit_watch_result(
+        &mut self,
+        client: ClientId,
+        result: &QueryResult,
+    ) -> Result<(), Rejection> {
+        let bytes = self.scheduler.charge_result(client, result);
+        self.admit_events(client, bytes)?;
+        self.budget.charge(client, bytes);
+        Ok(())
+    }
+
     /// Admits a request, or returns the reason for its rejection. The function is always inlined,
     /// so that each call site keeps only the checks for its own kind of request.
     #[inline(always)]
@@ -169,9 +191,7 @@ impl Admission {
         if request.needs_reply_memory() && !self.scheduler.has_reply_memory(client) {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
-        // Watch events are charged to the reply budget, but never throttled by it. While a
-        // throttled watcher waited, a compaction could discard its events. That would cancel the
-        // watch, although the watcher had kept up.
+        // Watch events have a higher limit, which `admit_events` checks.
         if matches!(request, Request::RangeQuery(_)) && !self.fits_budget(client) {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
@@ -298,7 +318,7 @@ impl Admission {
         self.scheduler.charge_reply(client, bytes);
     }
 
-    /// Charges the result of a range query or a watch.
+    /// Charges the result of a range query.
     pub(crate) fn charge_result(&mut self, client: ClientId, result: &QueryResult) {
         let bytes = self.scheduler.charge_result(client, result);
         self.budget.charge(client, bytes);

@@ -251,10 +251,12 @@ impl Watches {
             }
         };
 
-        match result.inspect(|result| admission.charge_result(from, result)) {
-            Some(result) => send_result(from, id, result, state, effects),
-            None => self.synced.insert((from, id), keys, upto, old_values, reservation),
-        }
+        let Some(result) = result else {
+            return self.synced.insert((from, id), keys, upto, old_values, reservation);
+        };
+        let admitted = admission.admit_watch_result(from, &result);
+        let result = admitted.map_or_else(|rejection| rejection.into_result(state), |()| result);
+        send_result(from, id, result, state, effects);
     }
 
     /// Called when the quorum read for the client's request `id` is complete. This learner has then
@@ -357,7 +359,10 @@ impl Watches {
                     .entry(watch)
                     .or_insert_with(|| EventBatch::new(self.synced.cursor(watch), old_values, state));
                 if !batch.is_full() {
-                    if let Err(rejection) = admission.admit(client, Request::ReplySpace, state) {
+                    let admitted = admission.admit(client, Request::ReplySpace, state);
+                    if let Err(rejection) =
+                        admitted.and_then(|()| admission.admit_events(client, change.bytes()))
+                    {
                         batch.throttle(rejection.retry_ms(state));
                     }
                     let bytes_before = batch.bytes();

@@ -8,6 +8,9 @@
 //! other tenants (A8: no user can take all resources). This is the dynamic threshold scheme of
 //! Choudhury and Hahne (1998).
 //!
+//! Watch events may exceed the budget by a factor of four, so that they don't wait behind lists.
+//! While a watch waited, a compaction could discard its events, and so cancel it.
+//!
 //! The gateway limits its own responses in the same way, with a separate *response budget*.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,9 +19,14 @@ use synod_protocol::ClientId;
 use synod_protocol::fair_scheduling::CallerId;
 
 use super::RETRY_MS;
+use super::fair_scheduling::SMALL_READ_BYTES;
 
 /// The reply budget is the process's response budget divided by this number.
 const BUDGET_DIVISOR: u64 = 4;
+/// Watch events are sent until all replies take this many times the reply budget.
+const EVENT_FACTOR: u64 = 4;
+/// A client may have this many bytes of small events in flight even if that limit is reached.
+const ASSURED_EVENT_BYTES: u64 = 64 << 10;
 /// A transaction's results are *modest* if they take at most the reply budget divided by this
 /// number. Modest results are sent even if the budget is used up.
 const MODEST_DIVISOR: u64 = 32;
@@ -45,7 +53,7 @@ pub(crate) struct ReplyBudget {
     built: BTreeMap<ClientId, u64>,
     /// The sum of `queued` and `built`.
     used_bytes: u64,
-    /// The total size of the values whose gets were refused since the last flush.
+    /// The total size of the replies that were refused since the last flush.
     refused_bytes: u64,
 }
 
@@ -95,6 +103,18 @@ impl ReplyBudget {
         own.map(|(_, held)| held).sum::<u64>() < free_bytes
     }
 
+    /// Like `fits`, for watch events of `bytes`. Each connection is judged by its own replies, and
+    /// not by its tenant's, because one write may wake the watches of thousands of connections.
+    pub(super) fn fits_events(&self, client: ClientId, bytes: u64) -> bool {
+        let free_bytes = (EVENT_FACTOR * self.max_bytes).saturating_sub(self.used_bytes);
+        if self.used_bytes < free_bytes || bytes == 0 || !self.clients.contains(&client) {
+            return true;
+        }
+
+        let own_bytes: u64 = [&self.queued, &self.built].iter().filter_map(|all| all.get(&client)).sum();
+        own_bytes < free_bytes || (bytes <= SMALL_READ_BYTES && own_bytes < ASSURED_EVENT_BYTES)
+    }
+
     pub(super) fn charge(&mut self, client: ClientId, bytes: u64) {
         if bytes > 0 && self.clients.contains(&client) {
             *self.built.entry(client).or_default() += bytes;
@@ -102,8 +122,8 @@ impl ReplyBudget {
         }
     }
 
-    /// Records that a get was refused because its value of `bytes` doesn't fit. Returns the
-    /// milliseconds after which the client should retry.
+    /// Records that a get or a watch was refused because its reply of `bytes` doesn't fit. Returns
+    /// the milliseconds after which the client should retry.
     pub(super) fn refuse(&mut self, bytes: u64) -> u64 {
         self.refused_bytes += bytes;
         (self.refused_bytes / RETRY_BYTES_PER_MS).clamp(RETRY_MS, MAX_RETRY_MS)

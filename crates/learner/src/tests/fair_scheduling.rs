@@ -316,6 +316,44 @@ fn i14_the_connections_of_a_gateway_in_the_same_process_share_one_budget() {
 }
 
 #[test]
+fn i14_the_events_for_many_users_of_a_gateway_share_one_budget() {
+    let driver = &mut fixture();
+    let users = Vec::from_iter((20..30).map(ClientId));
+    let flush = |driver: &mut Driver, queued_bytes| {
+        let queues = Vec::from_iter(users.iter().map(|user| (*user, queued_bytes)));
+        driver.learner.admission.reply_budget().on_flushed(&queues);
+    };
+    let is_served = |sent: &Sent, client| match results(sent, client)[..] {
+        [QueryResult::Changes { ref events, .. }] => !events.is_empty(),
+        [QueryResult::Busy { .. }] => false,
+        ref other => panic!("D18: {other:?}"),
+    };
+    driver.learner.admission.reply_budget().resize(200_000);
+    flush(driver, 0);
+
+    // Each event has two values of 30,000 bytes. C7 runs in another process.
+    let after = WatchCursor { revision: driver.learner.machine().revision(), more: 0 };
+    users.iter().chain([&C7]).for_each(|user| assert_eq!(watch(driver, *user, 1), []));
+    let sent = call(driver, OPERATORS, Operation::Put { key: b"k", value: &VALUE }, 1);
+    assert_eq!(users.iter().filter(|user| is_served(&sent, **user)).count(), 4, "I14: events pile up");
+    assert!(is_served(&sent, C7), "A8: a client in another process is limited");
+
+    // A throttled watch gets its event once the queues have drained, and a small event at once.
+    flush(driver, 24_000);
+    call(driver, OPERATORS, Operation::Put { key: b"small", value: b"v" }, 1);
+    let retry = |driver: &mut Driver, key| {
+        let watch = WatchRequest { id: 2, keys: KeyRange::one(key), after, at_once: false };
+        let mut sent = driver.receive(users[9], ToLearner::Watch(watch));
+        sent.extend(next_rounds(driver).concat());
+        is_served(&sent, users[9])
+    };
+    assert!(!retry(driver, "k"), "I14: retries pile up");
+    assert!(retry(driver, "small"), "A8: a small event waits");
+    flush(driver, 0);
+    assert!(retry(driver, "k"), "A8: the watch starves");
+}
+
+#[test]
 fn a_busy_learner_takes_short_steps_and_reports_the_queries_that_only_wait_for_their_turn() {
     for callers in [1, 20] {
         let driver = &mut Driver::new();

@@ -113,6 +113,11 @@ impl EventBatch {
             if let (OldValues::Omitted, Some(before)) = (self.old_values, &mut event.before) {
                 before.value = Bytes::new();
             }
+
+            // One write may wake thousands of watches, so don't allocate room for several events.
+            if self.events.is_empty() {
+                self.events.reserve_exact(1);
+            }
             self.events.push(event);
         }
     }
