@@ -19,8 +19,8 @@ use crate::authentication::identity::Login;
 use crate::context::CallContext;
 use crate::convert::{etcd_lease_id, etcd_revision, key_value, parse_lease_id, parse_revision, require_key};
 use crate::error::EtcdError;
-use crate::limits::response_budget::Share;
-use crate::settings::REQUEST_TIMEOUT;
+use crate::limits::CallerLimiter;
+use crate::limits::response_budget::{Share, begin_probe};
 
 fn no_leader() -> EtcdError {
     EtcdError::Other(Status::unknown("election: no leader"))
@@ -122,15 +122,23 @@ impl CallContext {
     }
 }
 
-/// Waits for `leader`. An election may have no leader for a long time, so `share` gives up any
-/// memory that it has waited for, unless a leader is found soon.
-async fn next_leader(observer: &mut Observer, share: &mut Share) -> Result<KeyValue, CallError> {
-    let mut leader = std::pin::pin!(observer.next_ticket());
-    if let Ok(found) = tokio::time::timeout(REQUEST_TIMEOUT, &mut leader).await {
-        return found;
+/// Waits for the next leader. A change wakes all observers of an election at once, so their reads
+/// take turns, as the first reads of lists do (I14).
+async fn next_leader(
+    observer: &mut Observer,
+    limiter: &CallerLimiter,
+    share: &mut Share,
+) -> Result<KeyValue, CallError> {
+    loop {
+        observer.wait_for_change().await?;
+        let _probe = Box::pin(begin_probe(limiter, share, false)).await;
+        if let Some(leader) = observer.read_new_ticket().await? {
+            return Ok(leader);
+        }
+
+        // An election may have no leader for a long time, so keep no memory meanwhile.
+        share.release();
     }
-    share.release();
-    leader.await
 }
 
 /// Streams the current leader, and each later one.
@@ -146,8 +154,9 @@ pub(crate) fn observe(
         let mut share = Share::new(&ctx.limiter);
         // The value counts until it is written, and the next one is asked for.
         let leader = loop {
-            let leader = next_leader(&mut observer, &mut share).await.map_err(EtcdError::from)?;
-            if share.add_buffer(leader.record.value.len()).is_ok() {
+            let leader =
+                next_leader(&mut observer, &ctx.limiter, &mut share).await.map_err(EtcdError::from)?;
+            if share.add_broadcast(leader.record.value.len()).is_ok() {
                 break leader;
             }
             drop(leader);

@@ -266,3 +266,23 @@ impl SharedWatch {
         changes
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn i14_only_a_watch_of_the_same_keys_and_values_can_share_a_poll() {
+        let registry = PollRegistry::default();
+        let cursor = WatchCursor { revision: Revision(7), more: 1 };
+        let (keys, old_values) = (KeyRange::one("b"), OldValues::Omitted);
+        let position = Position { keys: keys.clone(), old_values, cluster_generation: 2, cursor };
+        lock(&registry.0).insert(position, Weak::new());
+
+        assert!(registry.has_poll(&keys, old_values), "A8");
+        assert!(!registry.has_poll(&keys, OldValues::Included), "I14");
+        for other in [KeyRange::one("a"), KeyRange::prefix("b"), KeyRange::one("c")] {
+            assert!(!registry.has_poll(&other, old_values), "I14: {other:?}");
+        }
+    }
+}

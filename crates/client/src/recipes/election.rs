@@ -182,30 +182,48 @@ impl Observer {
     /// was rewritten with the same value.
     pub async fn next_ticket(&mut self) -> Result<KeyValue, CallError> {
         loop {
-            if let Some(watch) = &mut self.watch {
-                let changed = watch.next().await;
-                if let Ok(WatchEvent { key, before, after, .. }) = &changed
-                    && !before.iter().chain(after).any(|record| self.queue.is_ticket(key, record))
-                {
-                    continue;
-                }
-                // If this call is dropped or fails from here on, the next one lists the queue
-                // first.
-                self.watch = None;
-                if let Err(error) = changed
-                    && !error.needs_new_snapshot()
-                {
-                    return Err(error);
-                }
-            }
-            // Boxed, because a gateway keeps this future for each of thousands of observers.
-            let (leader, revision) = Box::pin(self.queue.leader()).await?;
-            self.watch = Some(self.queue.watch_after(revision));
-            if let Some(leader) = leader.filter(|leader| self.last_ticket != Some(hash_of(leader))) {
-                self.last_ticket = Some(hash_of(&leader));
-                self.last_leader = Some(hash_of(&(&leader.record.value, leader.record.stamp.created)));
+            self.wait_for_change().await?;
+            if let Some(leader) = self.read_new_ticket().await? {
                 return Ok(leader);
             }
         }
+    }
+
+    /// The first half of [`Observer::next_ticket`]: waits until the queue must be read again. A
+    /// gateway calls the halves separately, to limit how many observers read at once.
+    #[doc(hidden)]
+    pub async fn wait_for_change(&mut self) -> Result<(), CallError> {
+        while let Some(watch) = &mut self.watch {
+            let changed = watch.next().await;
+            if let Ok(WatchEvent { key, before, after, .. }) = &changed
+                && !before.iter().chain(after).any(|record| self.queue.is_ticket(key, record))
+            {
+                continue;
+            }
+
+            // From here on, this method returns immediately until a read has succeeded.
+            self.watch = None;
+            if let Err(error) = changed
+                && !error.needs_new_snapshot()
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// The second half: reads the queue, and returns its first ticket if that has changed.
+    #[doc(hidden)]
+    pub async fn read_new_ticket(&mut self) -> Result<Option<KeyValue>, CallError> {
+        // Boxed, because a gateway keeps this future for each of thousands of observers.
+        let (leader, revision) = Box::pin(self.queue.leader()).await?;
+        self.watch = Some(self.queue.watch_after(revision));
+
+        let Some(leader) = leader.filter(|leader| self.last_ticket != Some(hash_of(leader))) else {
+            return Ok(None);
+        };
+        self.last_ticket = Some(hash_of(&leader));
+        self.last_leader = Some(hash_of(&(&leader.record.value, leader.record.stamp.created)));
+        Ok(Some(leader))
     }
 }

@@ -58,9 +58,9 @@ pub(crate) enum Lasting {
     Watch,
     /// A watch of the same keys as another, with which it shares its polls.
     SharedWatch,
-    /// A stream of watches or of lease renewals.
+    /// A stream of watches, of lease renewals, or of an election's leaders.
     Stream,
-    /// An RPC that waits for a lock, for leadership, or for an election's next leader.
+    /// An RPC that waits for a lock or for leadership.
     Waiter,
 }
 
@@ -79,9 +79,11 @@ impl Lasting {
     fn headroom_bytes(self) -> usize {
         match self {
             // A poll takes more memory after its first event. A waiter starts its polls only once
-            // it is in the queue, and all observers of an election read its queue at once.
+            // it is in the queue.
             Lasting::Watch | Lasting::Waiter => 2 << 10,
-            Lasting::SharedWatch | Lasting::Stream => 1 << 10,
+            // A change of an election makes the learner reply to all of its observers at once.
+            Lasting::Stream => 1_280,
+            Lasting::SharedWatch => 1 << 10,
         }
     }
 }
@@ -433,7 +435,7 @@ mod tests {
         assert_eq!(admitted(Lasting::Watch, 2_048, 246), 5_120, "I14");
         assert_eq!(admitted(Lasting::SharedWatch, 2_048, 246), 10_240, "A8");
         assert_eq!(admitted(Lasting::Waiter, 8_192, 246), 5_120, "I14");
-        assert_eq!(admitted(Lasting::Stream, 8_192, 246), 10_240, "A8");
+        assert_eq!(admitted(Lasting::Stream, 8_192, 246), 8_192, "A8");
 
         // Refusing a few would free too little.
         assert_eq!(admitted(Lasting::Watch, 2_048, 256), 2_049, "A8");
@@ -472,6 +474,23 @@ mod tests {
 
         set_used_mib(&all[0], 230);
         assert_eq!([uploads(), uploads()], [8, 8], "I14");
+    }
+
+    #[tokio::test]
+    async fn i14_small_broadcasts_take_turns_only_while_the_memory_is_full() {
+        let [tenant] = tenants();
+        let messages = |bytes| {
+            let take = |_| {
+                let mut share = Share::new(&tenant);
+                share.add_broadcast(bytes).ok().map(|()| share.into_reservation())
+            };
+            Vec::from_iter((0..10_000).map_while(take)).len()
+        };
+        set_used_mib(&tenant, 200);
+        assert_eq!(messages(1_500), 10_000, "A8: free memory is left unused");
+        set_used_mib(&tenant, 240);
+        assert_eq!(messages(1_500), 1_024, "I14");
+        assert_eq!(messages(500), 10_000, "A8: a tiny message waits");
     }
 
     #[tokio::test]

@@ -24,6 +24,9 @@ use crate::util::lock;
 /// A response up to this size is exempt from the budget, so it takes no lock and never waits. It
 /// only counts against its tenant's memory quota.
 pub(crate) const EXEMPT_BYTES: usize = 4 << 10;
+/// Like `EXEMPT_BYTES`, for a [broadcast](Share::add_broadcast) while memory is scarce. A message
+/// of this size fits into its stream's headroom.
+const EXEMPT_BROADCAST_BYTES: usize = 512;
 /// When a share grows again, it takes this many extra bytes. Otherwise a range read would lock the
 /// budget for each key.
 const SLACK_BYTES: usize = 16 << 10;
@@ -118,6 +121,13 @@ impl Share {
     pub(crate) fn add_buffer(&mut self, bytes: usize) -> Result<(), EtcdError> {
         self.buffer_bytes += bytes;
         self.cover()
+    }
+
+    /// Like `add_buffer`, for a message that thousands of streams may send at once. Together they
+    /// are large, so they aren't exempt from the budget while memory is scarce.
+    pub(crate) fn add_broadcast(&mut self, bytes: usize) -> Result<(), EtcdError> {
+        let must_count = bytes > EXEMPT_BROADCAST_BYTES && self.limiter.shared.quota_total.is_scarce();
+        self.add_buffer(if must_count { bytes.max(EXEMPT_BYTES + 1) } else { bytes })
     }
 
     /// Takes the memory for `bytes` of buffers that will be added later. If that fails, the next

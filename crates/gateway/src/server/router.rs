@@ -64,8 +64,7 @@ async fn respond(
     let max_bytes = max_message_bytes(ctx.value_limit());
     let is_lasting = is_lasting(request.uri().path());
     let reservation = if is_lasting {
-        let is_waiter = is_one_of(request.uri(), &["/Lock", "/Campaign", "/Observe"]);
-        let kind = if is_waiter { Lasting::Waiter } else { Lasting::Stream };
+        let kind = lasting_kind(request.uri());
         let lasting = Box::pin(ctx.limiter.reserve_lasting(kind, lasting_call_bytes(&request)));
         lasting.await.ok_or(EtcdError::Busy)?.into_reservation()
     } else {
@@ -93,6 +92,10 @@ async fn respond(
 /// Whether the gRPC method at `path` is a long-lived RPC.
 pub(super) fn is_lasting(path: &str) -> bool {
     ["/Watch", "/LeaseKeepAlive", "/Observe", "/Lock", "/Campaign"].iter().any(|call| path.ends_with(call))
+}
+
+fn lasting_kind(uri: &Uri) -> Lasting {
+    if is_one_of(uri, &["/Lock", "/Campaign"]) { Lasting::Waiter } else { Lasting::Stream }
 }
 
 /// The memory of a long-lived RPC, which covers its tasks and its headers.
@@ -322,5 +325,25 @@ fn route_unary(ctx: Arc<CallContext>, reader: RequestReader) -> ResponseFuture<'
         "/v3electionpb.Election/Leader" => leader,
         "/v3electionpb.Election/Resign" => resign,
         "/grpc.health.v1.Health/Check" => check_health,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn i14_only_the_rpcs_that_join_a_queue_need_a_waiters_headroom() {
+        let kind = |path| lasting_kind(&Uri::from_static(path));
+        for path in ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"] {
+            assert_eq!(kind(path), Lasting::Waiter, "I14: {path}");
+        }
+        for path in [
+            "/v3electionpb.Election/Observe",
+            "/etcdserverpb.Watch/Watch",
+            "/etcdserverpb.Lease/LeaseKeepAlive",
+        ] {
+            assert_eq!(kind(path), Lasting::Stream, "A8: {path}");
+        }
     }
 }

@@ -10,14 +10,16 @@ use synod_gateway::api::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use synod_gateway::api::v3electionpb::{LeaderRequest, LeaderResponse};
 use synod_protocol::{AcceptorId, LearnerId};
 use tokio::time::sleep;
 
 use super::server::Gateway;
 use crate::frames::Connection;
-use crate::{Daemons, for_seeds};
+use crate::{Daemons, for_seeds, http};
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+const OBSERVE: &str = "/v3electionpb.Election/Observe";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 fn create(key: &'static str) -> WatchRequest {
@@ -113,6 +115,37 @@ fn thousands_of_watches_begin_after_an_outage_and_are_cancelled_during_one() {
         for id in (0..WATCHES).rev() {
             let WatchResponse { header, watch_id, canceled, .. } = stream.next().await.unwrap().unwrap();
             assert_eq!((watch_id, canceled, header.unwrap().revision), (id, true, 2));
+        }
+    });
+}
+
+#[test]
+fn i14_thousands_of_observers_take_turns_to_read_their_leader() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("observer-burst", (1, 1, 1)).await;
+        let gateway = Gateway::start(&daemons).await;
+        let leadership = daemons.client().elect("e", "first", Duration::from_secs(600)).await.unwrap();
+        let connection = Connection::open(gateway.address()).await;
+
+        // Without a quorum, each read that has begun stays at the learner.
+        daemons.hosts.pause(AcceptorId(1));
+        let mut observers = Vec::new();
+        for _ in 0..2_000 {
+            observers.push(connection.unary(OBSERVE, &LeaderRequest { name: "e".into() }).await);
+        }
+        sleep(Duration::from_secs(2)).await;
+        let (_, metrics) = http::get(&daemons, LearnerId(1).into(), "/metrics").await;
+        let line = metrics.lines().find(|line| line.starts_with("synod_learner_waiting_reads")).unwrap();
+        let reads: usize = line.rsplit(' ').next().unwrap().parse().unwrap();
+        assert!((500..600).contains(&reads), "I14: {reads} reads are in flight");
+        daemons.hosts.resume(AcceptorId(1));
+
+        for (value, next) in [("first", "second"), ("second", "third")] {
+            for observer in &mut observers {
+                let response: LeaderResponse = observer.next().await.unwrap().unwrap();
+                assert_eq!(response.kv.unwrap().value, value);
+            }
+            leadership.proclaim(next).await.unwrap();
         }
     });
 }
