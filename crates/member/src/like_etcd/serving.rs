@@ -55,7 +55,7 @@ pub(super) fn warn_of_flags(config: &MemberConfig, home: &Home) {
     if home.is_legacy && config.compaction.is_some() {
         warn!(
             "ignoring --auto-compaction-retention, because release 0.1.1 created this data directory; the \
-             setting history_s applies instead"
+             setting history_bytes limits the history instead"
         );
     }
 
