@@ -20,6 +20,7 @@ const NOT_RUN: &str = "<!-- not run: ";
 const NEEDS: &str = "<!-- needs: ";
 pub(crate) const README: &str = include_str!("../../../README.md");
 const INSTALL: &str = include_str!("../../../deploy/docs/install.md");
+const PRODUCTION: &str = include_str!("../../../deploy/docs/production.md");
 /// A test of its own runs this page, and checks what its commands print.
 const LEARN: &str = include_str!("../../../deploy/docs/learn.md");
 /// The link to the cluster that the manual's examples use, and the heading that it leads to.
@@ -210,7 +211,7 @@ fn four_commands_lead_from_nothing_to_a_stored_key() {
 
 #[test]
 fn cargo_install_leads_to_a_stored_key_too() {
-    let line = INSTALL.lines().find(|line| line.starts_with("cargo install")).expect("the page has it");
+    let line = PRODUCTION.lines().find(|line| line.starts_with("cargo install")).expect("the page has it");
     from_nothing("readme-cargo-install", line);
 }
 
@@ -298,9 +299,8 @@ fn the_runbook_for_a_mistaken_delete_brings_the_keys_back() {
 /// These commands need networks of their own, which not every system lets a user make.
 #[test]
 fn its_three_commands_lead_to_five_hosts() {
-    let page = include_str!("../../../deploy/docs/production.md");
-    let from = page.find("<!-- not run: it needs networks").expect("the page still has them");
-    let (_, block) = page[from..].split_once("```sh\n").expect("a block begins there");
+    let from = PRODUCTION.find("<!-- not run: it needs networks").expect("the page still has them");
+    let (_, block) = PRODUCTION[from..].split_once("```sh\n").expect("a block begins there");
     let (commands, _) = block.split_once("```").expect("it ends");
     let can = Command::new("unshare").args(["--user", "--map-root-user", "--net", "true"]).status();
     if !can.is_ok_and(|ended| ended.success()) {
