@@ -167,7 +167,7 @@ impl Admission {
     ) -> Result<(), Rejection> {
         let bytes = self.scheduler.charge_result(client, result);
         self.admit_events(client, bytes)?;
-        self.budget.charge(client, bytes);
+        self.budget.charge_events(client, bytes);
         Ok(())
     }
 
@@ -191,7 +191,7 @@ impl Admission {
         if request.needs_reply_memory() && !self.scheduler.has_reply_memory(client) {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
-        // Watch events have a higher limit, which `admit_events` checks.
+        // Watch events have their own limit, which `admit_events` checks.
         if matches!(request, Request::RangeQuery(_)) && !self.fits_budget(client) {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
@@ -310,6 +310,12 @@ impl Admission {
     pub(crate) fn charge_reply(&mut self, client: ClientId, bytes: u64) {
         self.scheduler.charge_reply(client, bytes);
         self.budget.charge(client, bytes);
+    }
+
+    /// Like `charge_reply`, for watch events.
+    pub(crate) fn charge_events(&mut self, client: ClientId, bytes: u64) {
+        self.scheduler.charge_reply(client, bytes);
+        self.budget.charge_events(client, bytes);
     }
 
     /// Charges replies to gets like `charge_reply`, but not to the reply budget, because

@@ -361,13 +361,13 @@ impl Watches {
                 if !batch.is_full() {
                     let admitted = admission.admit(client, Request::ReplySpace, state);
                     if let Err(rejection) =
-                        admitted.and_then(|()| admission.admit_events(client, change.bytes()))
+                        admitted.and_then(|()| admission.admit_events(client, batch.size_of(change)))
                     {
                         batch.throttle(rejection.retry_ms(state));
                     }
                     let bytes_before = batch.bytes();
                     batch.push(change, &mut shared[old_values as usize]);
-                    admission.charge_reply(client, batch.bytes() - bytes_before);
+                    admission.charge_events(client, batch.bytes() - bytes_before);
                 }
             }
             ControlFlow::Continue(())

@@ -8,8 +8,9 @@
 //! other tenants (A8: no user can take all resources). This is the dynamic threshold scheme of
 //! Choudhury and Hahne (1998).
 //!
-//! Watch events may exceed the budget by a factor of four, so that they don't wait behind lists.
-//! While a watch waited, a compaction could discard its events, and so cancel it.
+//! Watch events have a separate limit, so that they and the other replies never wait for each
+//! other. It is as high as the free memory allows. While a watch waited, a compaction could discard
+//! its events, and so cancel it.
 //!
 //! The gateway limits its own responses in the same way, with a separate *response budget*.
 
@@ -23,9 +24,13 @@ use super::fair_scheduling::SMALL_READ_BYTES;
 
 /// The reply budget is the process's response budget divided by this number.
 const BUDGET_DIVISOR: u64 = 4;
-/// Watch events are sent until all replies take this many times the reply budget.
-const EVENT_FACTOR: u64 = 4;
-/// A client may have this many bytes of small events in flight even if that limit is reached.
+/// Watch events may take the process's free memory divided by this number, and at most
+/// `MAX_EVENT_BYTES`.
+const EVENT_DIVISOR: u64 = 4;
+const MAX_EVENT_BYTES: u64 = 4 * MAX_BUDGET_BYTES;
+/// One connection's events may take this many times the room that is left for events.
+const EVENT_SHARE_FACTOR: u64 = 4;
+/// A connection may have this many bytes of small events in flight even if no room is left.
 const ASSURED_EVENT_BYTES: u64 = 64 << 10;
 /// A transaction's results are *modest* if they take at most the reply budget divided by this
 /// number. Modest results are sent even if the budget is used up.
@@ -41,18 +46,41 @@ const RETRY_BYTES_PER_MS: u64 = 512 << 10;
 /// The longest delay before a retry, in milliseconds.
 const MAX_RETRY_MS: u64 = 250;
 
+/// The sizes of unsent replies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Unsent {
+    event_bytes: u64,
+    other_bytes: u64,
+}
+
+impl Unsent {
+    /// What is left if the send queue has `bytes`. The transport doesn't say which replies it has
+    /// sent, so both kinds are assumed to shrink in proportion.
+    fn scaled_to(self, bytes: u64) -> Unsent {
+        let total_bytes = (self.event_bytes + self.other_bytes).max(1);
+        let event_bytes = (u128::from(bytes) * u128::from(self.event_bytes) / u128::from(total_bytes)) as u64;
+        Unsent { event_bytes, other_bytes: bytes - event_bytes }
+    }
+
+    fn add(&mut self, more: Unsent) {
+        self.event_bytes += more.event_bytes;
+        self.other_bytes += more.other_bytes;
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ReplyBudget {
     max_bytes: u64,
+    max_event_bytes: u64,
     /// The clients in this process. Other clients are neither counted nor limited.
     clients: BTreeSet<ClientId>,
-    /// The bytes that the last flush has left in each client's send queue. A flush hands the built
-    /// replies to the transport.
-    queued: BTreeMap<ClientId, u64>,
-    /// The bytes of each client's replies since the last flush.
-    built: BTreeMap<ClientId, u64>,
+    /// What the last flush has left in each client's send queue. A flush hands the built replies to
+    /// the transport.
+    queued: BTreeMap<ClientId, Unsent>,
+    /// Each client's replies since the last flush.
+    built: BTreeMap<ClientId, Unsent>,
     /// The sum of `queued` and `built`.
-    used_bytes: u64,
+    used: Unsent,
     /// The total size of the replies that were refused since the last flush.
     refused_bytes: u64,
 }
@@ -61,6 +89,12 @@ impl ReplyBudget {
     /// Derives the size of this budget from the response budget of the process.
     pub(crate) fn resize(&mut self, response_budget_bytes: u64) {
         self.max_bytes = (response_budget_bytes / BUDGET_DIVISOR).min(MAX_BUDGET_BYTES);
+        self.max_event_bytes = self.max_bytes;
+    }
+
+    /// Derives the limit of watch events from the free memory of the process.
+    pub(crate) fn on_free_memory(&mut self, free_bytes: u64) {
+        self.max_event_bytes = (free_bytes / EVENT_DIVISOR).clamp(self.max_bytes, MAX_EVENT_BYTES);
     }
 
     /// Records that all built replies were handed to the transport. `queues` has the new sizes of
@@ -69,20 +103,30 @@ impl ReplyBudget {
         for &(client, bytes) in queues {
             self.clients.insert(client);
             if bytes > 0 {
-                self.queued.insert(client, bytes);
+                self.queued.insert(client, self.unsent(client).scaled_to(bytes));
             } else {
                 self.queued.remove(&client);
             }
         }
 
         self.built.clear();
-        self.used_bytes = self.queued.values().sum();
+        self.used = Unsent::default();
+        self.queued.values().for_each(|queued| self.used.add(*queued));
         self.refused_bytes = 0;
     }
 
     pub(super) fn on_disconnect(&mut self, client: ClientId) {
         self.clients.remove(&client);
-        self.used_bytes -= self.queued.remove(&client).unwrap_or(0);
+        if let Some(queued) = self.queued.remove(&client) {
+            self.used.event_bytes -= queued.event_bytes;
+            self.used.other_bytes -= queued.other_bytes;
+        }
+    }
+
+    fn unsent(&self, client: ClientId) -> Unsent {
+        let mut unsent = self.queued.get(&client).copied().unwrap_or_default();
+        unsent.add(self.built.get(&client).copied().unwrap_or_default());
+        unsent
     }
 
     /// The size up to which a transaction's results are sent even if the budget is used up.
@@ -93,32 +137,41 @@ impl ReplyBudget {
     /// Whether another reply may be built for this client. The reply's size is deliberately
     /// ignored. Otherwise a stream of small replies could keep a large reply from ever fitting.
     pub(super) fn fits(&self, client: ClientId, caller_of: impl Fn(ClientId) -> CallerId) -> bool {
-        let free_bytes = self.max_bytes.saturating_sub(self.used_bytes);
-        if self.used_bytes < free_bytes || !self.clients.contains(&client) {
+        let free_bytes = self.max_bytes.saturating_sub(self.used.other_bytes);
+        if self.used.other_bytes < free_bytes || !self.clients.contains(&client) {
             return true;
         }
 
         let caller = caller_of(client);
         let own = self.queued.iter().chain(&self.built).filter(|(other, _)| caller_of(**other) == caller);
-        own.map(|(_, held)| held).sum::<u64>() < free_bytes
+        own.map(|(_, held)| held.other_bytes).sum::<u64>() < free_bytes
     }
 
     /// Like `fits`, for watch events of `bytes`. Each connection is judged by its own replies, and
     /// not by its tenant's, because one write may wake the watches of thousands of connections.
     pub(super) fn fits_events(&self, client: ClientId, bytes: u64) -> bool {
-        let free_bytes = (EVENT_FACTOR * self.max_bytes).saturating_sub(self.used_bytes);
-        if self.used_bytes < free_bytes || bytes == 0 || !self.clients.contains(&client) {
+        let room_bytes = self.max_event_bytes.saturating_sub(self.used.event_bytes);
+        if self.used.event_bytes < room_bytes || bytes == 0 || !self.clients.contains(&client) {
             return true;
         }
 
-        let own_bytes: u64 = [&self.queued, &self.built].iter().filter_map(|all| all.get(&client)).sum();
-        own_bytes < free_bytes || (bytes <= SMALL_READ_BYTES && own_bytes < ASSURED_EVENT_BYTES)
+        let own_bytes = self.unsent(client).event_bytes;
+        own_bytes < EVENT_SHARE_FACTOR * room_bytes
+            || (bytes <= SMALL_READ_BYTES && own_bytes < ASSURED_EVENT_BYTES)
     }
 
     pub(super) fn charge(&mut self, client: ClientId, bytes: u64) {
-        if bytes > 0 && self.clients.contains(&client) {
-            *self.built.entry(client).or_default() += bytes;
-            self.used_bytes += bytes;
+        self.add(client, Unsent { event_bytes: 0, other_bytes: bytes });
+    }
+
+    pub(super) fn charge_events(&mut self, client: ClientId, bytes: u64) {
+        self.add(client, Unsent { event_bytes: bytes, other_bytes: 0 });
+    }
+
+    fn add(&mut self, client: ClientId, more: Unsent) {
+        if more != Unsent::default() && self.clients.contains(&client) {
+            self.built.entry(client).or_default().add(more);
+            self.used.add(more);
         }
     }
 

@@ -29,6 +29,8 @@ pub(super) struct Upkeep<S: Storage> {
     /// uses the disk engine.
     engine_move: Option<EngineMove>,
     ticks: u64,
+    /// Whether the reply budget needs a new measurement of the free memory.
+    is_measurement_due: bool,
 }
 
 impl<S: Storage> Upkeep<S> {
@@ -38,7 +40,8 @@ impl<S: Storage> Upkeep<S> {
         gauge: MemoryGauge,
         engine_move: Option<EngineMove>,
     ) -> Self {
-        Upkeep { defragmenter: Defragmenter::default(), checkpoints, files, gauge, engine_move, ticks: 0 }
+        let defragmenter = Defragmenter::default();
+        Upkeep { defragmenter, checkpoints, files, gauge, engine_move, ticks: 0, is_measurement_due: true }
     }
 
     /// Whether a conversion to the disk engine has taken over the checkpoint files. If so, they
@@ -73,7 +76,14 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
     }
 
     fn on_flushed(&mut self, learner: &mut Learner<S>, local_queues: &[(ClientId, u64)]) {
-        learner.admission.reply_budget().on_flushed(local_queues);
+        let budget = learner.admission.reply_budget();
+        budget.on_flushed(local_queues);
+
+        // Only a gateway in this process is limited, so other learners measure nothing.
+        if !local_queues.is_empty() && std::mem::take(&mut self.is_measurement_due) {
+            let Usage { limit_bytes, used_bytes } = self.gauge.usage();
+            budget.on_free_memory(limit_bytes.saturating_sub(used_bytes));
+        }
     }
 
     fn on_tick(&mut self) {
@@ -81,6 +91,7 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
             self.gauge.refresh();
         }
         self.ticks += 1;
+        self.is_measurement_due = true;
         self.files.on_tick();
 
         match &mut self.engine_move {

@@ -319,8 +319,8 @@ fn i14_the_connections_of_a_gateway_in_the_same_process_share_one_budget() {
 fn i14_the_events_for_many_users_of_a_gateway_share_one_budget() {
     let driver = &mut fixture();
     let users = Vec::from_iter((20..30).map(ClientId));
-    let flush = |driver: &mut Driver, queued_bytes| {
-        let queues = Vec::from_iter(users.iter().map(|user| (*user, queued_bytes)));
+    let flush = |driver: &mut Driver, clients: &[ClientId], queued_bytes| {
+        let queues = Vec::from_iter(clients.iter().map(|client| (*client, queued_bytes)));
         driver.learner.admission.reply_budget().on_flushed(&queues);
     };
     let is_served = |sent: &Sent, client| match results(sent, client)[..] {
@@ -329,7 +329,8 @@ fn i14_the_events_for_many_users_of_a_gateway_share_one_budget() {
         ref other => panic!("D18: {other:?}"),
     };
     driver.learner.admission.reply_budget().resize(200_000);
-    flush(driver, 0);
+    driver.learner.admission.reply_budget().on_free_memory(800_000);
+    flush(driver, &users, 0);
 
     // Each event has two values of 30,000 bytes. C7 runs in another process.
     let after = WatchCursor { revision: driver.learner.machine().revision(), more: 0 };
@@ -339,7 +340,8 @@ fn i14_the_events_for_many_users_of_a_gateway_share_one_budget() {
     assert!(is_served(&sent, C7), "A8: a client in another process is limited");
 
     // A throttled watch gets its event once the queues have drained, and a small event at once.
-    flush(driver, 24_000);
+    flush(driver, &users[..4], 60_000);
+    assert_eq!(answered(&gets(driver, users[0], 1), users[0]).len(), 1, "A8: a get waits behind events");
     call(driver, OPERATORS, Operation::Put { key: b"small", value: b"v" }, 1);
     let retry = |driver: &mut Driver, key| {
         let watch = WatchRequest { id: 2, keys: KeyRange::one(key), after, at_once: false };
@@ -349,7 +351,7 @@ fn i14_the_events_for_many_users_of_a_gateway_share_one_budget() {
     };
     assert!(!retry(driver, "k"), "I14: retries pile up");
     assert!(retry(driver, "small"), "A8: a small event waits");
-    flush(driver, 0);
+    flush(driver, &users, 0);
     assert!(retry(driver, "k"), "A8: the watch starves");
 }
 

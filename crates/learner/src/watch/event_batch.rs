@@ -77,6 +77,12 @@ impl EventBatch {
         self.bytes
     }
 
+    /// The bytes that a change would add to this batch.
+    pub(super) fn size_of(&self, change: Change<'_>) -> u64 {
+        let omitted = change.before.filter(|_| self.old_values == OldValues::Omitted);
+        change.bytes() - omitted.map_or(0, |before| before.value.len() as u64)
+    }
+
     /// Ends the batch here, because its client has used up its memory for replies.
     pub(super) fn throttle(&mut self, retry_ms: u64) {
         (self.is_full, self.retry_ms) = (true, Some(retry_ms));
