@@ -142,6 +142,33 @@ async fn d18_a_watcher_gets_busy_instead_of_a_dropped_reply() {
 }
 
 #[tokio::test]
+async fn a8_large_events_leave_room_in_the_queue_for_other_replies() {
+    use synod_protocol::message::{QueryReply, QueryResult, WatchCursor, WatchEvent};
+    let mut net = TestCluster::new(1, "peer_queue_bytes = 1000000").await;
+    let send_events = |_, _: &ToAcceptor, effects: &mut ToyEffects| {
+        for id in 0..=REPLIES {
+            let key = vec![0; if id < REPLIES { REPLY_BYTES } else { 100 }].into();
+            let events = vec![WatchEvent { revision: Revision(1), key, before: None, after: None }];
+            let sight = QueryResult::Changes { events, upto: WatchCursor::default() };
+            effects.send(CLIENT, ToClient::Seen(QueryReply { id, slot: Slot(1), sight }));
+        }
+        Ok(())
+    };
+    let plan = FakeRoleConfig { on_message: Box::new(send_events), ..FakeRoleConfig::default() };
+    let _acceptor = net.run(A1, plan, Disk::default());
+    let mut client = net.call(net.hello_of(CLIENT, None), A1).await.unwrap();
+    send(&mut client, [status(1)]);
+
+    let mut is_served = Vec::new();
+    for _ in 0..=REPLIES {
+        let ToClient::Seen(reply) = receive(&mut client).await else { panic!("D18: a reply is missing") };
+        is_served.push(matches!(reply.sight, QueryResult::Changes { .. }));
+    }
+    assert!(is_served[..5].iter().all(|it| *it) && is_served.contains(&false), "I14: {is_served:?}");
+    assert!(is_served[REPLIES as usize], "A8: a small reply finds the queue full");
+}
+
+#[tokio::test]
 async fn a_reply_above_the_limit_of_all_clients_arrives() {
     let mut net = TestCluster::new(1, "peer_queue_bytes = 600000").await;
     let reply_twice = |_, _: &ToAcceptor, effects: &mut ToyEffects| {

@@ -7,6 +7,10 @@
 //!
 //! The second limit applies only if several clients are slow. Otherwise a single reply that exceeds
 //! the limit could never be delivered.
+//!
+//! Large watch events may fill only three quarters of a queue. They can keep it full for a long
+//! time, and a gateway's other clients would then get no replies (A8: no user can take all
+//! resources).
 
 use std::time::Duration;
 
@@ -19,6 +23,21 @@ use super::Transport;
 
 /// A peer counts as slow when more than `peer_queue_bytes / SLOW_DIVISOR` bytes are queued for it.
 pub(super) const SLOW_DIVISOR: u64 = 64;
+/// The keys and values of a watch's reply are large if they exceed this size.
+const SMALL_EVENT_BYTES: usize = 4 << 10;
+
+fn has_large_events(message: &Message) -> bool {
+    let Message::Client(ToClient::Seen(QueryReply { sight: QueryResult::Changes { events, .. }, .. })) =
+        message
+    else {
+        return false;
+    };
+    let sizes = events.iter().map(|event| {
+        event.key.len()
+            + event.before.iter().chain(&event.after).map(|record| record.value.len()).sum::<usize>()
+    });
+    sizes.sum::<usize>() > SMALL_EVENT_BYTES
+}
 
 impl<M: Payload + Send + 'static> Transport<M> {
     #[cold]
@@ -37,8 +56,10 @@ impl<M: Payload + Send + 'static> Transport<M> {
         // Don't silently drop the reply to a query, because a watcher would take the silence to
         // mean that nothing has changed. Send a small `Busy` reply instead, which makes the client
         // retry. If even the `Busy` replies pile up, disconnect the client.
-        let busy = if queued_bytes > max_bytes { self.busy_reply_for(message) } else { None };
-        let is_overflowing = busy.is_some() && queued_bytes - max_bytes > 2 * CAP_CLIENT as u64;
+        let is_full =
+            queued_bytes > max_bytes || (queued_bytes > max_bytes / 4 * 3 && has_large_events(message));
+        let busy = if is_full { self.busy_reply_for(message) } else { None };
+        let is_overflowing = busy.is_some() && queued_bytes.saturating_sub(max_bytes) > 2 * CAP_CLIENT as u64;
         if let Some(socket) =
             is_overflowing.then_some(to).or(slowest).and_then(|node| self.open.remove(&node))
         {
