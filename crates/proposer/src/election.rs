@@ -24,7 +24,7 @@ pub(crate) struct Election {
     /// The number of the latest probe that was sent.
     last_probe: u64,
     ballots: Ballots,
-    /// The highest ballot that was used or seen, except an own one that has lost to a lower one.
+    /// The highest ballot that was used or seen, except one that has lost to a lower one.
     /// Clients are redirected to its proposer.
     highest_ballot: Ballot,
     /// Whether the leader of `highest_ballot` is thought to be alive.
@@ -77,12 +77,12 @@ impl Election {
         PreVote::after(self.last_probe)
     }
 
-    /// Forgets an own ballot if a quorum follows another proposer at a lower one, as happens when
-    /// all Prepares were lost. It would hide that leader from handovers (I24) and from clients.
-    /// Its round stays used (S5).
+    /// Forgets the highest ballot if its proposer is silent, and another proposer still leads at a
+    /// lower one. That happens if the Prepares were lost, or reached only acceptors that are cut
+    /// off from the leader. The lost ballot would hide the leader from handovers (I24, I26) and
+    /// from clients. Its round stays used (S5).
     pub(crate) fn forget_lost_ballot(&mut self, own: ProposerId, pre_vote: &PreVote, rosters: &Rosters) {
-        if self.highest_ballot.proposer == own
-            && let Some(ballot) = pre_vote.leader_with_quorum(rosters)
+        if let Some(ballot) = pre_vote.incumbent(rosters)
             && ballot.proposer != own
         {
             self.highest_ballot = ballot;

@@ -155,12 +155,13 @@ impl PreVote {
         self.replies.values().filter(|(.., silent)| !silent).map(|(_, ballot, _)| *ballot).max()
     }
 
-    /// The ballot of the live leader, if a Phase-2 quorum reports that leader as alive.
-    pub(crate) fn leader_with_quorum(&self, rosters: &Rosters) -> Option<Ballot> {
+    /// The ballot of the live leader, if a Phase-2 quorum has replied, and too few acceptors report
+    /// silence to allow a campaign. This proposer can then take over only by a handover.
+    pub(crate) fn incumbent(&self, rosters: &Rosters) -> Option<Ballot> {
         let ballot = self.live_leader().filter(|ballot| !ballot.is_none())?;
-        let hearing = self.replies.iter().filter(|(_, (_, promised, silent))| *promised == ballot && !silent);
-        let followers: Vec<Voter> = hearing.map(|(acceptor, (disk, ..))| (*acceptor, *disk)).collect();
-        rosters.is_phase2(&followers).then_some(ballot)
+        let voters: Vec<Voter> =
+            self.replies.iter().map(|(acceptor, (disk, ..))| (*acceptor, *disk)).collect();
+        (rosters.is_phase2(&voters) && !self.may_campaign(rosters)).then_some(ballot)
     }
 
     /// The leader, if every acceptor reports it as alive and this proposer isn't about to campaign.

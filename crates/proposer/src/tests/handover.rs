@@ -203,6 +203,29 @@ fn i24_a_proposer_whose_prepares_were_lost_succeeds_the_leader_of_a_lower_ballot
     assert!(world.proposer.election.highest_ballot() > lost, "S5");
 }
 
+/// Found by the simulator, with seed 20272003163. The leader can't reach a1, so it never learns
+/// that a1 has promised a higher ballot.
+#[test]
+fn i26_a_candidate_reports_to_the_leader_although_an_acceptor_has_promised_a_lost_ballot() {
+    let lost = Ballot { round: THEIRS.round + 1, proposer: P3, life: 1 };
+    let reports = |replies: &[(Ballot, bool)]| {
+        let mut world = three_proposers();
+        world.message(L1, subscribe(1));
+        world.timer(Timer::Probe);
+        for (id, (promised, silent)) in (1..).zip(replies) {
+            world.message(acceptor(id), reply(world.proposer.election.last_probe(), *promised, *silent));
+        }
+        Vec::from_iter(world.fire(TICK).1.into_iter().map(|(to, _)| to))
+    };
+
+    assert_eq!(reports(&[(lost, true), (THEIRS, false), (THEIRS, false)]), [P2], "I26");
+    assert_eq!(reports(&[(lost, true), (THEIRS, false)]), [P2], "I26: a3 is out of reach");
+
+    // If the higher ballot may have won, the acceptor that still hears p2 is the one that lags.
+    assert_eq!(reports(&[(lost, false), (THEIRS, false), (THEIRS, false)]), [P3]);
+    assert_eq!(reports(&[(lost, true), (lost, true), (THEIRS, false)]), [P3]);
+}
+
 #[test]
 fn a_successor_releases_what_it_holds_and_refuses_the_lead_without_a_quorum() {
     let mut world = three_proposers().following();
