@@ -17,8 +17,8 @@ use crate::exit::Exit;
 use crate::invocation::{Invocation, Source};
 
 const STAY_STOPPED: &str = "The old members must stay stopped, because a quorum of them would serve as a second cluster. If the \
-     new cluster uses the address of an old member, any old members that are still running will stop, \
-     even in a test restore.";
+     new cluster uses an address of the cluster that this data came from, that cluster's members will stop, \
+     even in a test restore. The members of a cluster that was restored or recovered later keep running.";
 
 /// The flags of a recovery.
 #[derive(Debug, Args)]
