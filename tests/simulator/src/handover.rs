@@ -119,15 +119,17 @@ impl<T: Tracer> World<T> {
     /// A proposer that doesn't lead, although its priority is higher than the leader's. One that
     /// would have to wait for slow disks doesn't count, because I27 lets it hand over.
     fn overlooked(&self) -> Option<ProposerId> {
-        let priority = |id: ProposerId| {
-            let (file, edits) = self.nodes[self.index_of(id.into())].network()?.placement();
-            edits.location(id.into()).or(&file.location(id.into())).priority.or(Some(0))
-        };
         let leader = self.ballots.last()?.proposer;
         let members = &self.nodes[self.index_of(leader.into())].network()?.cluster().proposers;
         members
             .keys()
             .copied()
-            .find(|id| priority(*id) > priority(leader) && !avoids_slow_disks(self, *id, leader))
+            .find(|id| self.priority(*id) > self.priority(leader) && !avoids_slow_disks(self, *id, leader))
+    }
+
+    /// The priority that a proposer knows for itself, or `None` if it doesn't run.
+    pub(crate) fn priority(&self, id: ProposerId) -> Option<u32> {
+        let (file, edits) = self.nodes[self.index_of(id.into())].network()?.placement();
+        edits.location(id.into()).or(&file.location(id.into())).priority.or(Some(0))
     }
 }

@@ -4,7 +4,8 @@
 //! than the election timeout, the ballot may change, but a renewed lease still lives (D24).
 //!
 //! The one exception: a leader that is near the slow disks, and far from the quick ones, may hand
-//! over to a proposer that needn't wait for them.
+//! over to a proposer that needn't wait for them. A handover to a higher priority (I24) that was
+//! already due may also still happen.
 
 use synod_protocol::{LeaseId, NodeId, ProposerId};
 
@@ -47,9 +48,15 @@ pub(crate) fn run<T: Tracer>(world: &mut World<T>) -> Check {
     outlast(world, &disks, random)?;
 
     let latest = world.ballots.last().copied();
+    let has_given_way = world.coverage.count(Happening::SlowLeaderGaveWay) > gave_way;
+    let is_useful = |old: ProposerId, new: ProposerId| {
+        // The wait for the preferred leader skips one that slow disks would delay. It may still
+        // take over, because the leader ignores a small delay.
+        let is_postponed = world.priority(new) > world.priority(old) && avoids_slow_disks(world, new, old);
+        is_postponed || (has_given_way && avoids_slow_disks(world, old, new))
+    };
     let is_useful_handover = world.ballots.len() == elections + 1
-        && world.coverage.count(Happening::SlowLeaderGaveWay) > gave_way
-        && ballot.zip(latest).is_some_and(|(old, new)| avoids_slow_disks(world, old.proposer, new.proposer));
+        && ballot.zip(latest).is_some_and(|(old, new)| is_useful(old.proposer, new.proposer));
     check(latest == ballot || is_useful_handover, "I27", || {
         format!("{:?} follows {ballot:?}, though disks are only slow", world.ballots.last())
     })?;
