@@ -114,6 +114,10 @@ impl<T: Tracer> World<T> {
         // No server's message reaches a role that doesn't know its cluster yet.
         let outlives =
             outlives && self.nodes[target].network().is_some_and(|own| own.identity().cluster.is_some());
+        // A removed learner answers every request, and a peer tolerates the reply only if it has
+        // seen the removal. TCP brings no request of a peer that has restarted since then.
+        let is_for_removed = matches!(from, NodeId::Learner(_)) && self.removed_learners.contains(&to);
+        let outlives = outlives && (socket.is_some() || !is_for_removed);
         if (socket.is_some() || outlives) && self.nodes[target].id == to {
             let on = socket.filter(|_| !outlives).map(|socket| socket.id);
             if let Some(message) = self.introduction(from, &message) {

@@ -22,7 +22,7 @@ const MANY_SEEDS: u64 = 1_000;
 /// They run too, for a path that only about one seed in a thousand takes.
 const RARE_SEEDS: std::ops::Range<u64> = 1_951..1_976;
 /// Seeds that have found a bug which the seeds above miss.
-const REGRESSION_SEEDS: [u64; 10] = [
+const REGRESSION_SEEDS: [u64; 11] = [
     20_270_104_158,
     20_270_107_941,
     20_270_301_261,
@@ -33,6 +33,7 @@ const REGRESSION_SEEDS: [u64; 10] = [
     20_271_802_839,
     20_272_003_163,
     20_272_105_589,
+    20_272_108_690,
 ];
 
 fn number(name: &str) -> Option<u64> {
