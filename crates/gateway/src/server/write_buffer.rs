@@ -1,6 +1,7 @@
 //! Buffers a connection's responses, and writes all that are ready with one system call. Without
 //! this buffer, the h2 crate would make a system call for each response of more than 256 bytes.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -17,6 +18,12 @@ const WRITE_BATCH_BYTES: Cap<usize> = Cap::size(128 << 10, 100..=2_000);
 /// The largest buffer that a connection keeps between responses. No memory limit counts it, and
 /// there may be thousands of idle connections.
 const IDLE_BUFFER_BYTES: usize = 4 << 10;
+
+thread_local! {
+    /// A large buffer that no connection is using. A busy connection would otherwise allocate its
+    /// buffer again for each burst of responses, and copy it several times as it grows.
+    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// The buffer to which the HTTP server writes instead of the socket. It only works inside
 /// [`write_batched`], which sends the bytes and wakes the task when the buffer has space again.
@@ -90,12 +97,21 @@ impl WriteBuffer {
             // which runs again after the other connections have had their turn.
             context.waker().wake_by_ref();
         } else if bytes.capacity() > IDLE_BUFFER_BYTES {
-            *bytes = Vec::new();
+            SPARE_BUFFER.set(std::mem::take(bytes));
         }
         bytes.clear();
         *written = 0;
         Pin::new(socket).poll_flush(context)
     }
+}
+
+/// Moves `bytes` into the thread's spare buffer, which has room for a whole batch.
+fn move_to_spare_buffer(bytes: &mut Vec<u8>) {
+    let mut large = SPARE_BUFFER.take();
+    large.clear();
+    large.reserve_exact(WRITE_BATCH_BYTES.get());
+    large.extend_from_slice(bytes);
+    *bytes = large;
 }
 
 impl AsyncWrite for WriteBuffer {
@@ -113,6 +129,12 @@ impl AsyncWrite for WriteBuffer {
         if before >= WRITE_BATCH_BYTES.get() {
             return Poll::Pending;
         }
+
+        let wanted_bytes = before + slices.iter().map(|slice| slice.len()).sum::<usize>();
+        if wanted_bytes > IDLE_BUFFER_BYTES && bytes.capacity() < WRITE_BATCH_BYTES.get() {
+            move_to_spare_buffer(bytes);
+        }
+
         for slice in slices {
             bytes.extend_from_slice(&slice[..slice.len().min(WRITE_BATCH_BYTES.get() - bytes.len())]);
         }
@@ -140,6 +162,14 @@ async fn i14_an_idle_connection_keeps_no_large_buffer() {
     };
     let buffer = write_batched(tokio::io::sink(), &Unsent::default(), serve).await.unwrap();
     assert!(lock(&buffer.0).bytes.capacity() <= IDLE_BUFFER_BYTES);
+}
+
+#[test]
+fn the_spare_buffer_carries_nothing_from_one_connection_to_the_next() {
+    SPARE_BUFFER.set(b"of another client".to_vec());
+    let mut bytes = b"own".to_vec();
+    move_to_spare_buffer(&mut bytes);
+    assert_eq!(bytes, b"own", "a client gets another client's bytes");
 }
 
 #[tokio::test]
