@@ -58,6 +58,8 @@ pub(crate) struct PollRegistry(Mutex<BTreeMap<Position, Weak<Poll>>>);
 /// A poll in flight. It is cancelled when the last watch leaves it.
 #[derive(Debug)]
 struct Poll {
+    /// The keys of the poll's position.
+    keys: KeyRange,
     state: watch::Receiver<PollState>,
     /// Makes the poll request a progress report from the learner.
     progress_request: Arc<Notify>,
@@ -128,7 +130,7 @@ impl PollRegistry {
                 drop(registration);
                 report.send_modify(|state| state.outcome = Some(outcome));
             }));
-            Poll { state, progress_request, task: task.abort_handle() }
+            Poll { keys: position.keys.clone(), state, progress_request, task: task.abort_handle() }
         });
 
         lock(&self.0).insert(position.clone(), Arc::downgrade(&poll));
@@ -219,6 +221,11 @@ impl SharedWatch {
     /// Returns this watch's poll, after joining or starting one if necessary.
     fn join_poll(&mut self) -> Result<&Poll, CallError> {
         let poll = self.poll.take().map_or_else(|| self.registry.join(&self.client, &self.position), Ok)?;
+
+        // Each join compares the keys. One copy for all watches stays in the CPU's cache.
+        if self.position.keys.first.as_ptr() != poll.keys.first.as_ptr() {
+            self.position.keys = poll.keys.clone();
+        }
         Ok(self.poll.insert(poll))
     }
 

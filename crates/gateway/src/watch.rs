@@ -13,6 +13,7 @@
 //! watches after each reconnect, and never revives one that was cancelled.
 
 mod backlog;
+mod commands;
 mod response_queue;
 mod responses;
 mod watcher;
@@ -21,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::channel::mpsc;
 use futures::future::join_all;
 use futures::{Stream, StreamExt, TryStreamExt};
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision};
@@ -34,8 +34,9 @@ use tonic::Status;
 use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use commands::{Channels, CommandSender, WatcherCommand};
 use response_queue::{ResponseSender, response_queue};
-use watcher::{Watcher, WatcherCommand, as_go_prints, cancel_reason, old_values};
+use watcher::{Watcher, as_go_prints, cancel_reason, old_values};
 
 use crate::authentication::identity::Login;
 use crate::context::CallContext;
@@ -55,8 +56,7 @@ const ENDED_WATCH_BYTES: usize = 32;
 
 /// The session's side of a watch.
 struct WatchHandle {
-    /// It holds at most a `Resume` and the next `Pause`. Tokio's channel would take 1.3 kB more.
-    commands: mpsc::UnboundedSender<WatcherCommand>,
+    commands: CommandSender,
     task: AbortHandle,
     /// Closes when the watcher has been dropped.
     running: oneshot::Sender<()>,
@@ -70,6 +70,7 @@ struct WatchSession {
     origin: Origin,
     login: Option<Login>,
     sender: ResponseSender,
+    channels: Channels,
     watchers: BTreeMap<i64, WatchHandle>,
     /// The watchers' tasks, which end with the stream. Each returns its watch id.
     tasks: JoinSet<i64>,
@@ -96,6 +97,7 @@ pub(crate) fn watch(
         origin: origin.clone(),
         login,
         sender: sender.clone(),
+        channels: Channels::default(),
         watchers: BTreeMap::new(),
         tasks: JoinSet::new(),
         ended: BTreeSet::new(),
@@ -327,7 +329,7 @@ impl WatchSession {
             create.start_revision = start_revision;
         }
 
-        let (commands, received) = mpsc::unbounded();
+        let (commands, received) = self.channels.open();
         let (running, is_running) = oneshot::channel();
         let (ctx, origin) = (Arc::clone(&self.ctx), self.origin.clone());
         let watcher = Watcher::new(id, create, keys, self.revision, ctx, origin, self.sender.clone());
@@ -422,7 +424,7 @@ impl WatchSession {
         loop {
             let paused = join_all(self.watchers.values().map(|watch| async {
                 let (reply, reached) = oneshot::channel();
-                watch.commands.unbounded_send(WatcherCommand::Pause(up_to, reply)).ok()?;
+                self.channels.send(&watch.commands, WatcherCommand::Pause(up_to, reply));
                 reached.await.ok()
             }));
             let farthest = paused.await.into_iter().flatten().max().unwrap_or(up_to);
@@ -435,7 +437,7 @@ impl WatchSession {
         self.revision = up_to;
         self.send_response(WatchResponse { watch_id: NO_WATCH_ID, ..WatchResponse::default() }).await;
         for watch in self.watchers.values() {
-            let _ended = watch.commands.unbounded_send(WatcherCommand::Resume);
+            self.channels.send(&watch.commands, WatcherCommand::Resume);
         }
     }
 }

@@ -9,17 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::channel::mpsc;
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision, WatchEvent};
 use synod_link::host;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::selection::OldValues;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::backlog::Backlog;
+use super::commands::{CommandReceiver, WatcherCommand};
 use super::response_queue::{Charge, Closed, FragmentSender, ResponseSender};
 use super::responses::{Fragmenter, cut_responses, encoded_events, memory_bytes};
 use crate::api::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
@@ -56,14 +54,6 @@ fn next_notification(ctx: &CallContext) -> Instant {
     let tick_us = (interval.as_micros() / NOTIFY_TICKS).max(1);
     let due_us = (host::unix_time() + interval).as_micros();
     Instant::now() + interval + Duration::from_micros((due_us.next_multiple_of(tick_us) - due_us) as u64)
-}
-
-/// A command from the stream's `WatchSession` to one watcher.
-pub(super) enum WatcherCommand {
-    /// Send every event up to this revision, and then pause. The reply is the revision up to which
-    /// all events have been sent. That revision is higher if the watcher was already further ahead.
-    Pause(Revision, oneshot::Sender<Revision>),
-    Resume,
 }
 
 /// Formats an error as a watch's `cancel_reason`, in the way that Go prints gRPC errors. Also logs
@@ -155,11 +145,7 @@ impl Watcher {
     ///
     /// There may be many idle watches, and a task is as large as its largest inline future. So the
     /// futures of rare steps are boxed.
-    pub(super) async fn run(
-        mut self: Box<Self>,
-        now: Revision,
-        mut commands: mpsc::UnboundedReceiver<WatcherCommand>,
-    ) {
+    pub(super) async fn run(mut self: Box<Self>, now: Revision, mut commands: CommandReceiver) {
         if Box::pin(self.catch_up(now)).await.is_err() {
             return;
         }
