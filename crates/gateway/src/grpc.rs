@@ -333,6 +333,11 @@ pub(crate) fn unary(message: &impl Message) -> Result<Response<Body>, Status> {
     Ok(respond(stream::iter([Frame::data(encode_frame(message, 0)?), ok_trailers()])))
 }
 
+/// Responds with one message, which is already encoded with its prefix, in several frames.
+pub(crate) fn unary_frames(frames: Vec<Bytes>) -> Response<Body> {
+    respond(stream::iter(frames.into_iter().map(Frame::data).chain([ok_trailers()])))
+}
+
 /// Responds with one message, whose last fields are encoded already.
 pub(crate) fn unary_with_tail(message: &impl Framed) -> Result<Response<Body>, Status> {
     let mut bytes = Vec::new();

@@ -11,6 +11,7 @@ mod compare;
 mod moved_ticket;
 mod pagination;
 mod range;
+mod range_frames;
 mod range_options;
 mod read_ahead;
 mod sorted_range;

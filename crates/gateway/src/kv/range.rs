@@ -21,6 +21,7 @@ use crate::convert::{key_range, key_value, parse_revision};
 use crate::error::EtcdError;
 use crate::grpc;
 use crate::kv::pagination::{KeyOrderPager, PAGE_BYTES, RangeCursor, memory_bytes};
+use crate::kv::range_frames;
 use crate::kv::range_options::{
     build_range_response, is_filtered, is_key_order, is_partial, read_consistency, validate_range,
 };
@@ -319,9 +320,7 @@ impl CallContext {
 
         Box::pin(async {
             let (first, rest) = self.begin_range(request, &mut share).await?;
-            let Some(rest) = rest else {
-                return Ok(share.into_encoded(first.encoded_len()).attach_to_response(grpc::unary(&first)?));
-            };
+            let Some(rest) = rest else { return short_response(first, share) };
             let response = self.long_response(first, rest, &mut share).await?;
             Ok(share.into_reservation().attach_to_response(response))
         })
@@ -410,6 +409,15 @@ impl CallContext {
         let mut pager = RangePager::new(cursor);
         Ok((pager.next(Some(share)).await?, pager))
     }
+}
+
+/// Builds the response to a range that is completely in memory.
+fn short_response(response: RangeResponse, share: Share) -> Result<Response<Body>, Status> {
+    let (bytes, encoded) = match range_frames::held_bytes(&response) {
+        Some(bytes) => (bytes, grpc::unary_frames(range_frames::frames(response)?)),
+        None => (response.encoded_len(), grpc::unary(&response)?),
+    };
+    Ok(share.into_encoded(bytes).attach_to_response(encoded))
 }
 
 /// Splits a page into smaller messages, so that each is encoded only when it is sent. Protobuf
