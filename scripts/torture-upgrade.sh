@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tortures a cluster whose processes go back and forth between an earlier release and this one, and which is then upgraded.
 # CI doesn't run this. Arguments go to `synod-supervisor torture`.
-#   scripts/torture-upgrade.sh --minutes 20        builds release 78df88c6 from the git history, under target/
+#   scripts/torture-upgrade.sh --minutes 20        builds release 0d484502 from the git history, under target/
 #   OLD=COMMIT scripts/torture-upgrade.sh          builds another release
 #   OLD=DIRECTORY scripts/torture-upgrade.sh       takes programs that are built already
 # Only programs of the dev profile lose unsynced writes when they are killed, and have disks that become full or slow.
@@ -9,7 +9,7 @@
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-old=${OLD:-78df88c6}
+old=${OLD:-0d484502}
 
 if [ ! -d "$old" ]; then
     if ! commit=$(git -C "$root" rev-parse --quiet --verify "$old^{commit}"); then

@@ -3,7 +3,7 @@
 name: synod
 
 x-server: &server
-  image: synod:0.1.6
+  image: synod:0.2.0
   # Unless you have loaded the image of a release, Compose builds it from this clone.
   pull_policy: never
   restart: unless-stopped

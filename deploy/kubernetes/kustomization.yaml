@@ -4,7 +4,7 @@ namespace: synod
 resources: [synod.yaml]
 # Name your image here. To upgrade, change it and run `kubectl apply -k` again.
 images:
-  - {name: synod, newName: synod, newTag: 0.1.6}
+  - {name: synod, newName: synod, newTag: 0.2.0}
 generatorOptions: {disableNameSuffixHash: true}
 secretGenerator:
   - name: synod

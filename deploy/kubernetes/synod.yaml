@@ -66,7 +66,7 @@ spec:
           # The probe shows that the leader reaches a new pod. The delay lets the DNS caches of the other peers expire too.
           readinessProbe: {httpGet: {path: "/readyz?strict", port: 7101}, timeoutSeconds: 5, initialDelaySeconds: 30}
           resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}
-          image: synod:0.1.6
+          image: synod:0.2.0
           env: &env
             - {name: SYNOD_CLUSTER, value: /etc/synod/cluster.toml}
             - name: SYNOD_ID
@@ -85,7 +85,7 @@ spec:
           livenessProbe: {httpGet: {path: /livez, port: 7201}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: "/readyz?strict", port: 7201}, timeoutSeconds: 5}
           resources: {requests: {cpu: 250m, memory: 512Mi}, limits: {memory: 1Gi}}
-          image: synod:0.1.6
+          image: synod:0.2.0
           env: *env
           volumeMounts: *mounts
           securityContext: *locked
@@ -95,7 +95,7 @@ spec:
           livenessProbe: {httpGet: {path: /livez, port: 7301}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: "/readyz?strict", port: 7301}, timeoutSeconds: 5}
           resources: {requests: {cpu: 500m, memory: 2Gi}, limits: {memory: 4Gi}}
-          image: synod:0.1.6
+          image: synod:0.2.0
           env: *env
           volumeMounts: *mounts
           securityContext: *locked
@@ -138,7 +138,7 @@ spec:
                     --advertise-client-urls, "https://etcd.synod.svc:2379"]
           readinessProbe: {httpGet: {path: /readyz, port: 2381}, periodSeconds: 5, timeoutSeconds: 5}
           resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}
-          image: synod:0.1.6
+          image: synod:0.2.0
           env: [{name: SYNOD_CLUSTER, value: /etc/synod/cluster.toml}]
           volumeMounts: [{name: cluster, mountPath: /etc/synod}]
           securityContext:

@@ -114,7 +114,7 @@ apply_manifests() {
 
 upgrade_manifests() {
     step "the last release's manifests form a cluster"
-    mkdir site && git -C "$root" archive 78df88c6:deploy/kubernetes | tar x -C site
+    mkdir site && git -C "$root" archive 0d484502:deploy/kubernetes | tar x -C site
     sed -i "s/image: synod:.*/image: $image/" site/synod.yaml
     advance_clock
     bin/synod admin certificates site/keys --cluster site/cluster.toml

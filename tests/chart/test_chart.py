@@ -15,7 +15,7 @@ from harness import Object, Refused, as_running, as_uninstalled, render, render_
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/synod"
-RELEASED = "78df88c6"
+RELEASED = "0d484502"
 # With an existing Secret, Helm generates no keys.
 BASE: Object = {"image": "synod:1", "tls": {"existingSecret": "keys"}}
 MONITORED: Object = {"image": "synod:1", "serviceMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}
