@@ -405,6 +405,11 @@ pub(crate) fn streaming_frames(bytes: BoxStream<'static, Result<Bytes, Status>>)
     response
 }
 
+/// The error of a request that has reached its client's deadline, in etcd's words.
+pub(crate) fn deadline_exceeded() -> Status {
+    Status::deadline_exceeded("context deadline exceeded")
+}
+
 fn ok_trailers() -> Frame<Bytes> {
     Frame::trailers(HeaderMap::from_iter([(STATUS, HeaderValue::from_static("0"))]))
 }

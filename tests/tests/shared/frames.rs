@@ -70,6 +70,16 @@ impl Call {
         Ok(())
     }
 
+    /// Waits for the call's gRPC status code. It must have no unread response.
+    #[allow(dead_code, reason = "only the tests in virtual time need it")]
+    pub(crate) async fn code(mut self) -> String {
+        let headers = match self.body {
+            Some(mut body) => body.trailers().await.unwrap().unwrap(),
+            None => (&mut self.response).await.unwrap().into_parts().0.headers,
+        };
+        headers["grpc-status"].to_str().unwrap().into()
+    }
+
     /// The next response, `None` after the last, or the error of the connection.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, h2::Error> {
         self.next_slowly(Duration::ZERO).await

@@ -6,6 +6,7 @@ mod bursts;
 mod compaction;
 mod costs;
 mod credentials;
+mod deadlines;
 mod edges;
 mod fair_scheduling;
 mod history_start;

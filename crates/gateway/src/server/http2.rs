@@ -3,8 +3,8 @@
 //!
 //! h2 is used directly because hyper's server exposes neither h2's limit on unread frames nor
 //! manual flow control. The [inbox](super::inbox), which buffers a request's unread body, needs
-//! both. Each RPC has its own task, which is cancelled if the client resets the stream or the
-//! connection ends. The connection limits are documented in `deploy/docs/etcd.md`.
+//! both. Each RPC has its own task, which is cancelled if the client resets the stream, its deadline
+//! passes, or the connection ends. The connection limits are documented in `deploy/docs/etcd.md`.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -18,18 +18,19 @@ use futures::FutureExt;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, SendStream};
 use hyper::body::Body as _;
-use hyper::header::CONTENT_LENGTH;
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response};
 use synod_link::host;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Sleep, sleep, timeout};
 use tonic::body::Body;
 
-use crate::grpc::Paced;
+use crate::grpc::{Paced, deadline_exceeded};
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
+use crate::metrics::client_timeout;
 use crate::server::authority::MAX_FRAME_BYTES;
 use crate::server::inbox::Inbox;
 use crate::server::router::head_bytes;
@@ -115,9 +116,10 @@ pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
                 let head_bytes = head_bytes(&request);
                 let (head, stream) = request.into_parts();
                 let kind = RequestKind::of(&head);
+                let deadline = Deadline::of(&head);
                 let (inbox, body) = Inbox::new(stream, head_bytes, limiter);
                 let response = handle(Box::new(Request::from_parts(head, body)), inbox.clone());
-                host::spawn(serve_call(Box::pin(response), inbox, respond, kind, Arc::clone(limiter)));
+                host::spawn(serve_call(Box::pin(response), inbox, respond, kind, deadline, Arc::clone(limiter)));
             }
             () = &mut silence => return Ok(()),
         }
@@ -143,6 +145,25 @@ impl RequestKind {
             path if path.starts_with("/grpc.") => RequestKind::ClientStream,
             _ => RequestKind::Other,
         }
+    }
+}
+
+/// The deadline in the `grpc-timeout` header of a gRPC request. A client cancels its request at the
+/// deadline too, but that may not arrive if the client is paused or its link stalls. A request for a
+/// lock would then succeed for a client that has given up.
+struct Deadline(Option<Pin<Box<Sleep>>>);
+
+impl Deadline {
+    fn of(head: &Parts) -> Deadline {
+        // The JSON API has its own rules for this header, and its own form of the error.
+        let is_grpc =
+            head.headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
+        let timeout = if is_grpc { client_timeout(&head.headers) } else { None };
+        Deadline(timeout.map(|timeout| Box::pin(sleep(timeout))))
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.0.as_mut().map_or(Poll::Pending, |timer| timer.as_mut().poll(context))
     }
 }
 
@@ -174,16 +195,24 @@ async fn serve_call(
     inbox: Inbox,
     mut respond: SendResponse<Bytes>,
     kind: RequestKind,
+    mut deadline: Deadline,
     limiter: Arc<CallerLimiter>,
 ) -> Result<(), h2::Error> {
     let response = poll_fn(|context| {
+        // The deadline comes first, so that no handler acquires a lock after it.
+        if deadline.poll(context).is_ready() {
+            return Poll::Ready(Ok(None));
+        }
+
         inbox.fill(context);
         match handler.as_mut().poll(context) {
-            Poll::Ready(response) => Poll::Ready(Ok(response)),
+            Poll::Ready(response) => Poll::Ready(Ok(Some(response))),
             Poll::Pending => respond.poll_reset(context).map(was_reset),
         }
     });
-    let mut response = response.await?;
+    let Some(mut response) = response.await? else {
+        return respond.send_response(deadline_exceeded().into_http(), true).map(drop);
+    };
     drop(handler);
 
     // If the handler hasn't read the whole request, read and discard the rest, so that the client
@@ -209,6 +238,10 @@ async fn serve_call(
 
     let mut sender = BodySender { stream, body, is_paced, is_writing: false };
     poll_fn(|context| {
+        if deadline.poll(context).is_ready() {
+            return Poll::Ready(sender.end_at_deadline());
+        }
+
         inbox.fill(context);
         sender.poll(context)
     })
@@ -241,6 +274,15 @@ struct BodySender {
 }
 
 impl BodySender {
+    fn end_at_deadline(&mut self) -> Result<(), h2::Error> {
+        // Trailers would wait behind the unread frame. A reset discards it, and frees its memory.
+        if self.is_writing {
+            self.stream.send_reset(Reason::CANCEL);
+            return Ok(());
+        }
+        self.stream.send_trailers(deadline_exceeded().into_http::<()>().into_parts().0.headers)
+    }
+
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
         loop {
             if self.is_writing {

@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use crate::authentication::identity::looks_like_token;
+use crate::grpc::deadline_exceeded;
 use crate::metrics::client_timeout;
 
 /// The gRPC metadata that etcd uses, as pairs of the header's name in JSON and in gRPC. Other
@@ -36,8 +37,7 @@ pub(crate) fn rename(headers: &mut HeaderMap) {
     }
 }
 
-/// The deadline from a request's `Grpc-Timeout` header. A gRPC client enforces its deadline itself,
-/// but a JSON client relies on the server.
+/// The deadline from a request's `Grpc-Timeout` header.
 #[derive(Clone, Copy)]
 pub(super) struct Deadline(Option<Instant>);
 
@@ -55,7 +55,6 @@ impl Deadline {
     /// Runs `work`, and cancels it with `DEADLINE_EXCEEDED` at the deadline.
     pub(super) async fn limit<T>(self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let Some(deadline) = self.0 else { return work.await };
-        let exceeded = |_| Status::deadline_exceeded("context deadline exceeded");
-        timeout_at(deadline, work).await.map_err(exceeded)?
+        timeout_at(deadline, work).await.map_err(|_| deadline_exceeded())?
     }
 }
