@@ -1,5 +1,9 @@
 //! Converts a watch's events into `WatchResponse` messages, and splits them at the same points as
 //! etcd does. Unlike etcd, it also splits a huge response if the client hasn't asked for fragments.
+//!
+//! Clients resume a watch after the revision in the last header. So a header names no revision whose
+//! events are still to come (D18). Only the fragments that a client has asked for share one header,
+//! because that client reassembles them.
 
 use bytes::Bytes;
 use prost::Message;
@@ -9,7 +13,7 @@ use synod_protocol::metamorphic::Cap;
 
 use crate::api::etcdserverpb::event::EventType;
 use crate::api::etcdserverpb::watch_create_request::FilterType;
-use crate::api::etcdserverpb::{self as api, KeyValue, WatchCreateRequest, WatchResponse};
+use crate::api::etcdserverpb::{self as api, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse};
 use crate::convert::{etcd_revision, key_value};
 use crate::grpc::WithTail;
 use crate::metrics::activity::SENT_EVENTS;
@@ -43,7 +47,8 @@ pub(super) fn cut_responses(
     for event in events {
         revisions += usize::from(last.replace(event.revision) != Some(event.revision));
         if revisions > MAX_REVISIONS {
-            push_fragments(std::mem::take(&mut wanted), request.fragment, empty, &mut responses);
+            let empty = before(etcd_revision(event.revision), empty);
+            push_fragments(std::mem::take(&mut wanted), request.fragment, &empty, &mut responses);
             revisions = 1;
         }
         if is_wanted(&event, request) {
@@ -53,6 +58,18 @@ pub(super) fn cut_responses(
 
     push_fragments(wanted, request.fragment, empty, &mut responses);
     responses
+}
+
+/// Returns `empty` with the header for a response after which events of `revision` are still unsent.
+fn before(revision: i64, empty: &WatchResponse) -> WatchResponse {
+    let header = empty.header.map(|header| ResponseHeader { revision: revision - 1, ..header });
+    WatchResponse { header, ..empty.clone() }
+}
+
+/// Returns `empty` as a fragment, which ends before all events of `revision` are sent.
+fn fragment_of(revision: i64, wants_fragments: bool, empty: &WatchResponse) -> WatchResponse {
+    let head = if wants_fragments { empty.clone() } else { before(revision, empty) };
+    WatchResponse { fragment: true, ..head }
 }
 
 /// Whether the request's filters let the event pass.
@@ -93,7 +110,11 @@ impl Fragmenter {
 
         let event = etcd_event(event, request.prev_kv);
         let is_full = self.tail.len() + encoded_len(EVENTS_FIELD, &event) >= self.max_bytes;
-        let full = if is_full { self.take(true) } else { None };
+        let full = if is_full {
+            self.take(fragment_of(revision_of(&event), request.fragment, &self.empty))
+        } else {
+            None
+        };
         prost::encoding::message::encode(EVENTS_FIELD, &event, &mut self.tail);
         SENT_EVENTS.add(1);
         full
@@ -101,12 +122,12 @@ impl Fragmenter {
 
     /// Returns the last fragment, or `None` if the filters have dropped all events.
     pub(super) fn finish(mut self) -> Option<WithTail<WatchResponse>> {
-        self.take(false)
+        self.take(self.empty.clone())
     }
 
-    fn take(&mut self, fragment: bool) -> Option<WithTail<WatchResponse>> {
+    fn take(&mut self, head: WatchResponse) -> Option<WithTail<WatchResponse>> {
         let tail = Bytes::from(std::mem::take(&mut self.tail));
-        (!tail.is_empty()).then(|| WithTail { head: WatchResponse { fragment, ..self.empty.clone() }, tail })
+        (!tail.is_empty()).then_some(WithTail { head, tail })
     }
 }
 
@@ -127,31 +148,32 @@ pub(super) fn encoded_events(Changes { events, encoded }: &Changes, with_previou
     encoded.get_or_init(|| (memory_bytes(events) <= MAX_SHARED_BYTES).then(encode)).clone()
 }
 
-/// Appends one response to `responses`, split into fragments if it is too large.
+/// Appends one response to `responses`, split if it is too large.
 ///
-/// A response that is too large is split even if the client hasn't asked for fragments
-/// (`wants_fragments` is false). Some of these clients reassemble fragments anyway. The others take
-/// each fragment for a whole response, and so could see only a part of a revision. For their sake,
-/// the split then falls between two revisions, unless one revision alone is too large.
+/// A client that hasn't asked for fragments (`wants_fragments` is false) may take each fragment for
+/// a whole response. Go's client reassembles them anyway, but keeps the header of the first. Both get
+/// whole responses that end between two revisions, unless one revision alone is too large.
 fn push_fragments(
     events: Vec<api::Event>,
     wants_fragments: bool,
     empty: &WatchResponse,
     responses: &mut Vec<WatchResponse>,
 ) {
-    let fragment = |events| WatchResponse { events, fragment: true, ..empty.clone() };
     let max_bytes = max_event_bytes(wants_fragments, empty);
     let size = |event: &api::Event| encoded_len(EVENTS_FIELD, event);
-    let revision = |event: &api::Event| event.kv.as_ref().map(|kv| kv.mod_revision);
 
     let mut current = Vec::with_capacity(events.len().min(MAX_REVISIONS));
     let mut bytes = 0;
     for event in events {
         while !current.is_empty() && bytes + size(&event) >= max_bytes {
-            let earlier = current.partition_point(|other| revision(other) < revision(&event));
-            let same_revision =
-                if earlier > 0 && !wants_fragments { current.split_off(earlier) } else { Vec::new() };
-            responses.push(fragment(std::mem::replace(&mut current, same_revision)));
+            let revision = revision_of(&event);
+            let earlier = current.partition_point(|other| revision_of(other) < revision);
+            let (head, same_revision) = if earlier > 0 && !wants_fragments {
+                (before(revision, empty), current.split_off(earlier))
+            } else {
+                (fragment_of(revision, wants_fragments, empty), Vec::new())
+            };
+            responses.push(WatchResponse { events: std::mem::replace(&mut current, same_revision), ..head });
             bytes = current.iter().map(size).sum();
         }
         bytes += size(&event);
@@ -161,6 +183,10 @@ fn push_fragments(
     if !current.is_empty() {
         responses.push(WatchResponse { events: current, ..empty.clone() });
     }
+}
+
+fn revision_of(event: &api::Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// Converts an event into etcd's message.
@@ -184,37 +210,66 @@ mod tests {
 
     use super::*;
 
-    /// The number of events in each response to deletes at these revisions, and whether more
-    /// follow.
-    fn cut(revisions: impl IntoIterator<Item = u64>, key_bytes: usize, fragment: bool) -> Vec<(usize, bool)> {
-        let key = Bytes::from(vec![0; key_bytes]);
-        let event = |revision| WatchEvent {
-            revision: Revision(revision),
-            key: key.clone(),
-            before: None,
-            after: None,
-        };
+    const LAST: u64 = 9_000;
+
+    fn delete(revision: u64, key_bytes: usize) -> WatchEvent {
+        WatchEvent { revision: Revision(revision), key: vec![0; key_bytes].into(), before: None, after: None }
+    }
+
+    fn empty(revision: u64) -> WatchResponse {
+        let header = ResponseHeader { revision: etcd_revision(Revision(revision)), ..Default::default() };
+        WatchResponse { header: Some(header), ..Default::default() }
+    }
+
+    /// Whether the response is a fragment, and its header's revision in Synod's numbering.
+    fn head(response: &WatchResponse) -> (bool, u64) {
+        (response.fragment, response.header.unwrap().revision.unsigned_abs() - 1)
+    }
+
+    /// The number of events and the head of each response to deletes at these revisions.
+    fn cut(
+        revisions: impl IntoIterator<Item = u64>,
+        key_bytes: usize,
+        fragment: bool,
+    ) -> Vec<(usize, (bool, u64))> {
+        let events = revisions.into_iter().map(|revision| delete(revision, key_bytes)).collect();
         let request = WatchCreateRequest { fragment, ..WatchCreateRequest::default() };
-        let responses =
-            cut_responses(revisions.into_iter().map(event).collect(), &request, &Default::default());
-        responses.iter().map(|response| (response.events.len(), response.fragment)).collect()
+        let responses = cut_responses(events, &request, &empty(LAST));
+        responses.iter().map(|response| (response.events.len(), head(response))).collect()
     }
 
     #[test]
-    fn only_oversized_revisions_are_split_unless_the_client_asks_for_fragments() {
+    fn d18_only_oversized_revisions_are_split_unless_the_client_asks_for_fragments() {
         let revisions = [1, 2, 2, 3, 3, 4, 4, 5, 6, 6, 6, 6, 7];
         assert_eq!(
             cut(revisions, 1_200_000, false),
-            [(3, true), (2, true), (3, true), (3, true), (2, false)]
+            [(3, (false, 2)), (2, (false, 3)), (3, (false, 5)), (3, (true, 5)), (2, (false, LAST))]
         );
-        assert_eq!(cut(revisions, 600_000, true), [(3, true), (3, true), (3, true), (3, true), (1, false)]);
+        let fragment = (3, (true, LAST));
+        assert_eq!(
+            cut(revisions, 600_000, true),
+            [fragment, fragment, fragment, fragment, (1, (false, LAST))]
+        );
     }
 
     #[test]
-    fn a_response_has_at_most_a_thousand_revisions() {
-        assert_eq!(
-            cut((2..4_004).map(|event| event / 2), 1, false),
-            [(2_000, false), (2_000, false), (2, false)]
-        );
+    fn d18_a_response_has_at_most_a_thousand_revisions_and_its_header_names_no_later_one() {
+        for fragment in [false, true] {
+            assert_eq!(
+                cut((2..4_004).map(|event| event / 2), 1, fragment),
+                [(2_000, (false, 1_000)), (2_000, (false, 2_000)), (2, (false, LAST))]
+            );
+        }
+    }
+
+    #[test]
+    fn d18_only_the_last_part_of_a_streamed_revision_names_it_unless_the_client_asks_for_fragments() {
+        for (fragment, named) in [(false, 6), (true, 7)] {
+            let request = WatchCreateRequest { fragment, ..WatchCreateRequest::default() };
+            let mut fragmenter = Fragmenter::new(&request, empty(7));
+            assert!(fragmenter.push(delete(7, 3 << 20), &request).is_none());
+            assert_eq!(head(&fragmenter.push(delete(7, 3 << 20), &request).unwrap().head), (true, named));
+            assert_eq!(head(&fragmenter.finish().unwrap().head), (false, 7));
+        }
     }
 }
