@@ -8,6 +8,7 @@
 //!   reading its keys.
 
 mod compare;
+mod lease_order;
 mod moved_ticket;
 mod pagination;
 mod range;

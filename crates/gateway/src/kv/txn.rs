@@ -31,8 +31,8 @@ use crate::api::etcdserverpb::{
 use crate::context::CallContext;
 use crate::convert::{key_range, parse_lease_id, parse_revision};
 use crate::error::{EtcdError, is_too_large};
-use crate::kv::compare::condition;
-use crate::kv::moved_ticket;
+use crate::kv::compare::conditions;
+use crate::kv::{lease_order, moved_ticket};
 use crate::kv::pagination::memory_bytes;
 use crate::kv::range_options::{is_partial, selection};
 use crate::kv::read_ahead::{MAX_CONCURRENT_READS, ReadAhead};
@@ -169,7 +169,13 @@ impl CallContext {
             if was_denied {
                 guards.append(&mut leases);
             }
-            let mut plan = plan(request, form, &mut prefetched.into_iter())?;
+            let mut plan = if lease_order::needs_reads(request) {
+                let consistency = as_reads.unwrap_or(Consistency::Linearizable);
+                let resolved = Box::pin(self.resolve_lease_order(request, consistency, &mut guards)).await?;
+                plan(&resolved, form, &mut prefetched.into_iter())?
+            } else {
+                plan(request, form, &mut prefetched.into_iter())?
+            };
             let is_guarded = !guards.is_empty();
             if is_guarded {
                 plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
@@ -206,8 +212,8 @@ impl CallContext {
             if !is_guarded {
                 return Ok(TxnResponse { header, succeeded, responses });
             }
-            // If a guard fails, because the value or lease that a put keeps may have changed, there
-            // is no response. The loop then retries.
+            // If a guard fails, because something that was read in advance may have changed, there is
+            // no response. The loop then retries.
             if let Some(ResponseOp { response: Some(Response::ResponseTxn(inner)) }) = responses.pop() {
                 return Ok(TxnResponse { header, ..inner });
             }
@@ -460,7 +466,7 @@ fn plan(request: &TxnRequest, form: Form, prefetched: &mut IntoIter<Prefetched>)
         operations.iter().map(|operation| plan_operation(operation, form, prefetched)).collect()
     };
     let (then, otherwise) = (list(&request.success)?, list(&request.failure)?);
-    Ok(Plan { when: request.compare.iter().map(condition).collect(), then, otherwise })
+    Ok(Plan { when: request.compare.iter().flat_map(conditions).collect(), then, otherwise })
 }
 
 fn plan_operation(

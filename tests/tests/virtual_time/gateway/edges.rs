@@ -1,5 +1,8 @@
 //! Calls that few clients make.
 
+use std::cmp::Ordering;
+
+use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::server::Gateway;
@@ -83,6 +86,71 @@ fn an_unknown_value_of_an_enum_is_refused_and_not_taken_for_the_default() {
                     "{route} {ask}: {answer}"
                 );
             }
+        }
+    });
+}
+
+#[test]
+fn lease_ids_compare_as_signed_numbers() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("gateway-signed-leases", (1, 1, 1)).await;
+        let gateway = Gateway::start(&daemons).await;
+        let keys = [("a", i64::MIN), ("b", -5), ("c", 0), ("d", 5), ("e", i64::MAX)];
+        for (key, lease) in keys {
+            if lease != 0 {
+                gateway.ask("lease/grant", json!({"ID": lease.to_string(), "TTL": 3_600})).await;
+            }
+            gateway.ask("kv/put", json!({"key": key, "lease": lease.to_string()})).await;
+        }
+
+        let ranges =
+            [("b", ""), ("c", ""), ("d", ""), ("x", ""), ("a", "c"), ("b", "e"), ("d", "f"), ("x", "y")];
+        for (key, end) in ranges {
+            let is_in_range = |other: &str| other == key || (key..end).contains(&other);
+            let mut leases = Vec::from_iter(keys.iter().filter(|it| is_in_range(it.0)).map(|it| it.1));
+            leases.resize(leases.len().max(1), 0);
+
+            for operand in [i64::MIN, -6, -5, -1, 0, 5, 6, i64::MAX] {
+                for (result, order) in [("LESS", Ordering::Less), ("GREATER", Ordering::Greater)] {
+                    let compare = json!([{
+                        "key": key, "range_end": end, "target": "LEASE", "result": result, "lease": operand.to_string()
+                    }]);
+                    let expected = leases.iter().all(|lease| lease.cmp(&operand) == order);
+
+                    // The first transaction is evaluated by reads, and the second goes through the log.
+                    let read = json!([{"request_range": {"key": "a", "serializable": true}}]);
+                    let outer = gateway.ask("kv/txn", json!({"compare": compare, "success": read})).await;
+                    assert_eq!(outer["succeeded"] == true, expected, "{compare}: {outer}");
+                    let nested = json!({"success": [{"request_txn": {"compare": compare}}]});
+                    let inner = gateway.ask("kv/txn", nested).await;
+                    assert_eq!(
+                        inner["responses"][0]["response_txn"]["succeeded"] == true,
+                        expected,
+                        "{compare}: {inner}"
+                    );
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn a_comparison_of_signed_leases_is_atomic_with_its_transaction() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("gateway-lease-race", (1, 1, 1)).await;
+        let gateway = Gateway::start(&daemons).await;
+        gateway.ask("lease/grant", json!({"ID": 7, "TTL": 3_600})).await;
+
+        // Each put makes the comparison false for all later transactions.
+        for (key, end) in [("k", ""), ("k", "l"), ("j", "l")] {
+            gateway.ask("kv/deleterange", json!({"key": "k"})).await;
+            gateway.ask("kv/put", json!({"key": "j"})).await;
+            let claim = json!({
+                "compare": [{"key": key, "range_end": end, "target": "LEASE", "result": "LESS", "lease": 7}],
+                "success": [{"request_put": {"key": "k", "lease": 7}}],
+            });
+            let replies = join_all((0..8).map(|_| gateway.ask("kv/txn", claim.clone()))).await;
+            assert_eq!(replies.iter().filter(|reply| reply["succeeded"] == true).count(), 1, "{claim}");
         }
     });
 }
