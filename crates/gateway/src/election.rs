@@ -6,8 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::Stream;
 use synod_client::txn::{Action, Comparison, Predicate, Txn};
-use synod_client::{CallError, Committed, KeyRange, KeyValue, LeaseId, Observer, Record};
-use synod_protocol::message::Consistency;
+use synod_client::{CallError, Committed, KeyRange, KeyValue, LeaseId, Observer};
 use tonic::Status;
 
 use crate::api::etcdserverpb::ResponseHeader;
@@ -63,29 +62,14 @@ impl CallContext {
     async fn proclaimed_lease(&self, leader: &LeaderKey) -> Result<Option<LeaseId>, EtcdError> {
         let key = &leader.key;
         let requested = parse_lease_id(leader.lease);
-        let queue = self.client.wait_queue(&key[..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]);
-        if requested.is_some_and(|lease| queue.key(lease) == key) {
+        if requested.is_some_and(|lease| self.queue_of(key).key(lease) == key) {
             return Ok(requested);
         }
 
-        let current = self.client.record(key.clone(), Consistency::Linearizable).await?.value;
-        let Some(before) = current.record.filter(|record| etcd_revision(record.stamp.created) == leader.rev)
-        else {
-            return Ok(requested);
-        };
-
-        let mut after = Record { lease: requested.or(before.lease), ..before.clone() };
-        after.stamp.version += 1;
-        match requested {
-            Some(other) if queue.is_ticket(key, &before) && !queue.is_ticket(key, &after) => {
-                self.client.granted(other).await?.ok_or_else(EtcdError::no_lease)?;
-                Err(EtcdError::Other(Status::failed_precondition(
-                    "election: the leader key can't be moved to another lease: use the lease that \
-                     Campaign returned",
-                )))
-            }
-            Some(_) | None => Ok(after.lease),
-        }
+        let Some(before) = self.record_created_at(key, leader.rev).await? else { return Ok(requested) };
+        let lease = requested.or(before.lease);
+        self.check_stays_queued(key, &before, lease).await?;
+        Ok(lease)
     }
 
     pub(crate) async fn resign(&self, request: ResignRequest) -> Result<ResignResponse, EtcdError> {

@@ -1,58 +1,93 @@
-//! Logs a warning about a write that may give an election two leaders.
+//! Refuses a write that would give an election two leaders.
 //!
 //! Each candidate has a key, or *ticket*, in the election's queue. The key is named `NAME/LEASE`.
 //! Synod normally counts a key as a ticket only if it is attached to the lease in its name.
 //!
 //! If a leader resumes with a new lease, through etcd's `ResumeElection`, its next Proclaim
 //! attaches the key to the new lease. Synod makes an exception for such a key, but only if `LEASE`
-//! looks like a generated lease ID. Otherwise the key drops out of the queue, and Synod may elect a
-//! second leader.
-//!
-//! The gateway still allows the write, because the election may run entirely in etcd's client
-//! library. That library counts every key under `NAME/`, so such an election remains correct.
+//! looks like a generated lease ID. Otherwise the key would drop out of the queue, and Synod would
+//! elect a second leader.
 
-use synod_client::{KeyRange, Record};
-use synod_operator::text::{escape, excerpt};
-use tracing::warn;
+use bytes::Bytes;
+use synod_client::{KeyRange, LeaseId, Record, WaitQueue};
+use tonic::Status;
 
-use crate::api::etcdserverpb::compare::TargetUnion;
+use crate::api::etcdserverpb::compare::{CompareResult, TargetUnion};
 use crate::api::etcdserverpb::request_op::Request;
 use crate::api::etcdserverpb::{PutRequest, TxnRequest};
 use crate::context::CallContext;
-use crate::convert::parse_lease_id;
+use crate::convert::{etcd_lease_id, etcd_revision, parse_lease_id};
+use crate::error::EtcdError;
 
-/// Returns the transaction's put if it may move a ticket to another lease. The transaction must
-/// look like a Proclaim, which compares a key's create revision and then puts that key. The put's
-/// lease must also differ from the lease in the key's name.
-#[inline]
-pub(super) fn suspect(txn: &TxnRequest) -> Option<&PutRequest> {
-    let ([guard], [only]) = (&txn.compare[..], &txn.success[..]) else { return None };
-    let (Some(TargetUnion::CreateRevision(1..)), Some(Request::RequestPut(put))) =
-        (&guard.target_union, &only.request)
-    else {
-        return None;
-    };
+/// Returns each put that may move a ticket to another lease, with the creation revision that the
+/// transaction expects of its key. That is how etcd's client libraries write a Proclaim.
+pub(super) fn suspects(txn: &TxnRequest) -> impl Iterator<Item = (&PutRequest, i64)> {
+    txn.success.iter().filter_map(|operation| {
+        let Some(Request::RequestPut(put)) = &operation.request else { return None };
+        let created = txn.compare.iter().find_map(|guard| match guard.target_union {
+            Some(TargetUnion::CreateRevision(created @ 1..))
+                if guard.key == put.key && guard.result() == CompareResult::Equal =>
+            {
+                Some(created)
+            }
+            _ => None,
+        })?;
 
-    let suffix = str::from_utf8(put.key.rsplit(|byte| *byte == b'/').next()?).ok()?;
-    (guard.key == put.key && !put.ignore_lease && i64::from_str_radix(suffix, 16).ok()? != put.lease)
-        .then_some(put)
+        // Go writes the ID with its sign, and Synod without.
+        let suffix = str::from_utf8(put.key.rsplit(|byte| *byte == b'/').next()?).ok()?;
+        let unsigned = || u64::from_str_radix(suffix, 16).map(u64::cast_signed);
+        let named = i64::from_str_radix(suffix, 16).or_else(|_| unsigned()).ok()?;
+        (!put.ignore_lease && named != put.lease).then_some((put, created))
+    })
 }
 
-/// Logs a warning if this put would remove its key from the election's queue.
-pub(super) async fn warn_of(ctx: &CallContext, PutRequest { key, lease, .. }: &PutRequest) {
-    let found = ctx.client.list(KeyRange::one(key.clone())).keys_only().next().await;
-    let Some(before) = found.ok().flatten().map(|found| found.record) else { return };
+impl CallContext {
+    /// The queue to which a key would belong as a ticket.
+    pub(crate) fn queue_of(&self, key: &[u8]) -> WaitQueue {
+        self.client.wait_queue(&key[..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0)])
+    }
 
-    let mut after = Record { lease: parse_lease_id(*lease), ..before.clone() };
-    after.stamp.version += 1;
+    /// Reads a key's record without its value, if the key has this creation revision.
+    pub(crate) async fn record_created_at(
+        &self,
+        key: &Bytes,
+        created: i64,
+    ) -> Result<Option<Record>, EtcdError> {
+        let found = self.client.list(KeyRange::one(key.clone())).keys_only().next().await?;
+        Ok(found.map(|found| found.record).filter(|record| etcd_revision(record.stamp.created) == created))
+    }
 
-    let queue = ctx.client.wait_queue(&key[..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]);
-    if queue.is_ticket(key, &before) && !queue.is_ticket(key, &after) {
-        warn!(
-            key = %excerpt(&escape(key)),
-            hint = "let the gateway choose lease IDs",
-            "a put changes the lease of an election key, which removes it from the election's queue; two \
-             candidates may lead at once"
-        );
+    /// Fails if a put with `lease` would remove the key, whose record is `before`, from its queue.
+    pub(crate) async fn check_stays_queued(
+        &self,
+        key: &[u8],
+        before: &Record,
+        lease: Option<LeaseId>,
+    ) -> Result<(), EtcdError> {
+        let mut after = Record { lease, ..before.clone() };
+        after.stamp.version += 1;
+        let queue = self.queue_of(key);
+        if !queue.is_ticket(key, before) || queue.is_ticket(key, &after) {
+            return Ok(());
+        }
+
+        if let Some(lease) = lease {
+            self.client.granted(lease).await?.ok_or_else(EtcdError::no_lease)?;
+        }
+        Err(EtcdError::Other(Status::failed_precondition(format!(
+            "election: the leader key must keep its lease {:x}, or the election would have two leaders: \
+             use that lease, or resign and campaign again",
+            etcd_lease_id(before.lease)
+        ))))
+    }
+
+    /// Fails if one of the transaction's [`suspects`] would remove a ticket from its queue.
+    pub(super) async fn check_moved_tickets(&self, txn: &TxnRequest) -> Result<(), EtcdError> {
+        for (put, created) in Vec::from_iter(suspects(txn)) {
+            if let Some(before) = self.record_created_at(&put.key, created).await? {
+                self.check_stays_queued(&put.key, &before, parse_lease_id(put.lease)).await?;
+            }
+        }
+        Ok(())
     }
 }

@@ -32,7 +32,6 @@ use crate::context::CallContext;
 use crate::convert::{key_range, parse_lease_id, parse_revision};
 use crate::error::{EtcdError, is_too_large};
 use crate::kv::compare::conditions;
-use crate::kv::{lease_order, moved_ticket};
 use crate::kv::pagination::memory_bytes;
 use crate::kv::range_options::{is_partial, selection};
 use crate::kv::read_ahead::{MAX_CONCURRENT_READS, ReadAhead};
@@ -40,6 +39,7 @@ use crate::kv::txn_gets::only_gets;
 use crate::kv::txn_plan::{Operation, Plan, ResponseBuilder};
 use crate::kv::txn_replay::TxnOutcome;
 use crate::kv::txn_validation::validate_txn;
+use crate::kv::{lease_order, moved_ticket};
 use crate::limits::response_budget::Share;
 
 /// The maximum number of attempts to run a transaction, if other clients keep changing its keys.
@@ -128,8 +128,8 @@ impl CallContext {
         {
             return Ok(response);
         }
-        if let Some(put) = moved_ticket::suspect(&request) {
-            Box::pin(moved_ticket::warn_of(self, put)).await;
+        if moved_ticket::suspects(&request).next().is_some() {
+            Box::pin(self.check_moved_tickets(&request)).await?;
         }
 
         let as_reads = read_only_consistency(&request);

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use bytes::Bytes;
 use futures::FutureExt;
 use synod_client::{Failure, LeaseId, ProposerId, RecipeError};
 use synod_gateway::api::{etcdserverpb as api, v3electionpb as election, v3lockpb as lock};
@@ -170,6 +171,46 @@ fn keys_as_etcds_recipes_write_them_hold_the_lock() {
                 site.operator.wait_queue("e").leader().await.unwrap().0.expect("it still leads").record;
             assert_eq!((text(&record.value), record.lease), ("news".into(), Some(lease(second))));
         }
+    });
+}
+
+#[test]
+fn a_resumed_election_keeps_its_leader_or_is_refused() {
+    for_seeds(async || {
+        let (site, [gateway, _]) = open("queue-resumed").await;
+        let resumed = grant(&gateway, 0, TTL_S).await.unwrap();
+
+        // This is the transaction of a Proclaim in etcd's client library.
+        let proclaim = async |key: &Bytes, created: i64, lease: i64| {
+            let guard = api::Compare {
+                key: key.clone(),
+                target: api::compare::CompareTarget::Create.into(),
+                target_union: Some(api::compare::TargetUnion::CreateRevision(created)),
+                ..Default::default()
+            };
+            let put = api::PutRequest { key: key.clone(), lease, ..Default::default() };
+            let success = vec![api::RequestOp { request: Some(api::request_op::Request::RequestPut(put)) }];
+            let txn = api::TxnRequest { compare: vec![guard], success, failure: Vec::new() };
+            let response = gateway.unary::<_, api::TxnResponse>("/etcdserverpb.KV/Txn", txn).await;
+            response.ok().map(|response| response.succeeded)
+        };
+
+        for (id, may_move) in [(7, false), (-7, false), (0x694d_7a3c_5e1f_0b07, true)] {
+            grant(&gateway, id, TTL_S).await.unwrap();
+            let key = acquire(&gateway, Line::Election, "e", id).await.unwrap();
+            let created = tickets(&site.operator, "e").await[0] as i64 + 1;
+            assert_eq!(proclaim(&key, created, id).await, Some(true), "{id}");
+            assert_eq!(proclaim(&key, created + 1, resumed).await, Some(false), "{id}");
+            for lease in [resumed, 0] {
+                assert_eq!(proclaim(&key, created, lease).await, may_move.then_some(true), "{id}");
+                assert_eq!(site.operator.wait_queue("e").leader().await.unwrap().0.expect("it still leads").key, key);
+            }
+            site.operator.delete(key).await.unwrap();
+        }
+
+        // An ordinary key may have a number as its name.
+        let created = site.operator.put("e/7", "data").await.unwrap().value.0 as i64 + 1;
+        assert_eq!(proclaim(&"e/7".into(), created, resumed).await, Some(true));
     });
 }
 
