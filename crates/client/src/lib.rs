@@ -163,7 +163,7 @@ pub use list::List;
 pub use namespace::{Changes, Entry, Namespace};
 pub use outcome::{At, CallError, CallResult, Committed, Failure, ReadResult, Response, Results};
 pub use recipe_error::RecipeError;
-pub use recipes::{Counter, Leader, Leadership, Lock, Observer, Ticket, WaitQueue};
+pub use recipes::{Counter, FencingToken, Leader, Leadership, Lock, Observer, Ticket, WaitQueue};
 /// The messages that a [`session`] receives and sends, and all other types that Synod's processes
 /// share.
 pub use synod_protocol as protocol;

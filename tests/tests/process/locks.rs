@@ -47,14 +47,14 @@ impl Drop for Running {
     }
 }
 
-/// The tickets of a wait queue: the lease of each, and the revision that created it, in order.
+/// The tickets of a wait queue: the lease of each, and its creation revision in etcd's API, in order.
 async fn tickets(client: &Client, line: &str) -> Vec<(LeaseId, u64)> {
     let mut list = client.list(KeyRange::prefix(format!("{line}/")));
     let mut tickets = Vec::new();
     while let Some(found) = list.next().await.unwrap() {
         let lease = std::str::from_utf8(&found.key[line.len() + 1..]).unwrap();
         let lease = u64::from_str_radix(lease, 16).unwrap().try_into().unwrap();
-        tickets.push((LeaseId(lease), found.record.stamp.created.0));
+        tickets.push((LeaseId(lease), found.record.stamp.created.0 + 1));
     }
     tickets.sort_by_key(|(_, made)| *made);
     tickets
@@ -71,7 +71,7 @@ async fn a_lock_whose_holder_is_killed_passes_on_after_its_lease_and_not_before(
     let waiting =
         async |_: &Daemons| Some(tickets(&client, "job").await).filter(|tickets| tickets.len() == 2);
     let both = daemons.wait_for("somebody to wait for the lock", waiting).await;
-    assert_eq!(both[0].1.to_string(), first_token, "the token is the revision that created the ticket");
+    assert_eq!(both[0].1.to_string(), first_token, "the token differs from an etcd client's");
 
     // The holder lives, so its lease does too. This renewal is the last but for the holder's own.
     let renewed = Instant::now();

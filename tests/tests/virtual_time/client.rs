@@ -125,7 +125,7 @@ fn waiters_get_a_lock_one_by_one_in_the_order_of_arrival() {
                 came_first.borrow_mut().push(ticket.made);
                 client.revoke(*lease).await.unwrap();
             }));
-            let seen = async { while observer.next().await.unwrap().token != last.made {} };
+            let seen = async { while observer.next().await.unwrap().token != last.token() {} };
             let comes_last = async {
                 last.first().await.unwrap();
                 assert_eq!(came_first.borrow().len(), arrived.len(), "the last waiter overtakes another");

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use synod_protocol::Revision;
 use synod_protocol::message::{KeyValue, WatchEvent};
 use synod_protocol::wire::hash_of;
 
+use super::FencingToken;
 use super::wait_queue::{Holder, Ticket, WaitQueue};
 use crate::client::Client;
 use crate::error::Error;
@@ -23,7 +23,7 @@ pub struct Leader {
     /// The value that the leader has published, such as its address.
     pub value: Bytes,
     /// The leader's fencing token, which is higher than that of every earlier leader.
-    pub token: Revision,
+    pub token: FencingToken,
 }
 
 /// The leadership of an election, returned by [`Client::elect`]. Dropping it resigns.
@@ -93,11 +93,11 @@ impl Client {
 
 impl Leadership {
     /// The fencing token, which is higher than that of every earlier leader.
-    pub fn token(&self) -> Revision {
-        self.holder.ticket().made
+    pub fn token(&self) -> FencingToken {
+        self.holder.ticket().token()
     }
 
-    /// The key that exists for as long as the leadership lasts. Its creation revision is the token.
+    /// The key that exists for as long as the leadership lasts.
     pub fn key(&self) -> &Bytes {
         &self.holder.ticket().key
     }
@@ -140,7 +140,7 @@ impl WaitQueue {
 
 impl From<KeyValue> for Leader {
     fn from(first: KeyValue) -> Leader {
-        Leader { value: first.record.value, token: first.record.stamp.created }
+        Leader { value: first.record.value, token: FencingToken::of_key(first.record.stamp.created) }
     }
 }
 

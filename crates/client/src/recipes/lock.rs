@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use synod_protocol::Revision;
 
+use super::FencingToken;
 use super::wait_queue::{Holder, Ticket};
 use crate::client::Client;
 use crate::outcome::CallError;
@@ -76,8 +76,8 @@ impl Client {
 
 impl Lock {
     /// The fencing token, which is higher than that of every earlier holder.
-    pub fn token(&self) -> Revision {
-        self.holder.ticket().made
+    pub fn token(&self) -> FencingToken {
+        self.holder.ticket().token()
     }
 
     /// The key that exists for as long as the lock is held.

@@ -33,6 +33,7 @@ use synod_protocol::{LeaseId, Revision};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
+use super::FencingToken;
 use crate::background::LossPolicy;
 use crate::client::Client;
 use crate::driver::DEFAULT_DEADLINE;
@@ -72,8 +73,8 @@ pub struct Ticket {
     cluster_generation: u64,
     /// The ticket's key.
     pub key: Bytes,
-    /// The creation revision of the key. It serves as a fencing token, because it is higher than
-    /// the creation revision of every previous holder's ticket.
+    /// The creation revision of the key, which is the ticket's rank in the queue. For fencing, use
+    /// [`Ticket::token`].
     pub made: Revision,
 }
 
@@ -500,6 +501,11 @@ impl Holder {
 }
 
 impl Ticket {
+    /// The fencing token, which is higher than that of every earlier ticket.
+    pub fn token(&self) -> FencingToken {
+        FencingToken::of_key(self.made)
+    }
+
     /// Waits without a deadline until this ticket is the first in the queue. Fails with
     /// [`RecipeError::Lost`] if the ticket is removed before that. This is cancel-safe.
     pub async fn first(&self) -> Result<(), RecipeError> {

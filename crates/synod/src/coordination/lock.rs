@@ -80,9 +80,9 @@ impl Lock {
             eprintln!("another client holds the lock {}; the command was not run", self.name);
             return Ok(Exit::Of(EXIT_LOCK_BUSY));
         };
-        eprintln!("locked, fencing token {}", ticket.made);
+        eprintln!("locked, fencing token {}", ticket.token());
         let may_read = invocation.source != Source::Script;
-        let mut guard = Guard::start(&self.command, lease.id(), ticket.made, may_read).await?;
+        let mut guard = Guard::start(&self.command, lease.id(), ticket.token(), may_read).await?;
         let (outcome, signal) = self.hold(&mut guard, &lease, &ticket, &mut signals).await;
         guard.finish().await;
         if outcome != Some(Outcome::Lost)

@@ -92,7 +92,7 @@ async fn contend(referee: &Referee<'_>, entry_point: &dyn EntryPoint, mut random
         };
         let holder = holder.expect("nothing has failed");
         let found = referee.hold(entry_point.name(), sleep(moment(&mut random) / 4)).await;
-        assert_eq!(found.record.stamp.created.0, holder.token);
+        assert_eq!(found.record.stamp.created.0 + 1, holder.token);
         if random.random() {
             (holder.end)(End::GiveUp).await;
         } else {

@@ -64,14 +64,14 @@ impl EntryPoint for EtcdClient {
             let (created, give_up) = if line == Line::Lock {
                 let lock::LockResponse { key, .. } =
                     self.unary("/v3lockpb.Lock/Lock", lock::LockRequest { name, lease }).await.ok()?;
-                let created = self.call(&Call::Get(text(&key))).await.ok()?.found?.pop()?.created;
+                let created = self.call(&Call::Get(text(&key))).await.ok()?.found?.pop()?.created + 1;
                 (created, async move { etcd.unary::<_, ()>("/v3lockpb.Lock/Unlock", lock::UnlockRequest { key }).await }.boxed_local())
             } else {
                 let campaign = election::CampaignRequest { name, lease, value: "me".into() };
                 let election::CampaignResponse { leader, .. } =
                     self.unary("/v3electionpb.Election/Campaign", campaign).await.ok()?;
                 let (created, resign) =
-                    (leader.as_ref().unwrap().rev as u64 - 1, election::ResignRequest { leader });
+                    (leader.as_ref().unwrap().rev as u64, election::ResignRequest { leader });
                 (
                     created,
                     async move { etcd.unary("/v3electionpb.Election/Resign", resign).await }.boxed_local(),

@@ -41,6 +41,7 @@ pub(super) const LINES: [Line; 2] = [Line::Lock, Line::Election];
 
 /// A held lock or leadership: the first ticket of a wait queue.
 pub(super) struct Hold {
+    /// The fencing token, exactly as the entry point reports it.
     pub(super) token: u64,
     pub(super) end: Box<dyn FnOnce(End) -> LocalBoxFuture<'static, ()>>,
 }

@@ -108,7 +108,7 @@ pub(super) async fn tickets(client: &Client, name: &str) -> Vec<u64> {
     let list =
         Call::List { keys: format!("{name}/")..format!("{name}0"), limit: None, reverse: false, at: None };
     let found = until("a line", async || client.call(&list).await.ok()?.found).await;
-    let mut tokens = Vec::from_iter(found.iter().map(|ticket| ticket.created));
+    let mut tokens = Vec::from_iter(found.iter().map(|ticket| ticket.created + 1));
     tokens.sort_unstable();
     tokens
 }

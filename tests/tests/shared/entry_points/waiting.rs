@@ -84,7 +84,7 @@ async fn holders_and_waiters_hear_that_their_key_is_deleted_overwritten_or_revok
         let mut list = operator.list(synod_client::KeyRange::prefix(format!("{name}/")));
         while let Some(found) = list.next().await.unwrap() {
             match how {
-                _ if found.record.stamp.created.0 != token => {}
+                _ if found.record.stamp.created.0 + 1 != token => {}
                 "delete" => drop(operator.delete(found.key).await.unwrap()),
                 "put" => {
                     operator.put(found.key.clone(), "data").await.unwrap();
@@ -169,7 +169,7 @@ async fn d24_at_every_entry_point_a_holder_outlasts_its_lease_and_hears_of_its_l
             () = outlast(operator) => {}
         }
         let leader = operator.wait_queue(&name).leader().await.unwrap().0.unwrap().record;
-        assert_eq!(leader.stamp.created.0, first.token, "{name}");
+        assert_eq!(leader.stamp.created.0 + 1, first.token, "{name}");
         let lease = operator.granted(leader.lease.unwrap()).await.unwrap().unwrap();
         assert_eq!(lease.ttl_ms, 1_000 * SHORT_TTL_S, "{name}");
         operator.revoke(lease.lease).await.unwrap();

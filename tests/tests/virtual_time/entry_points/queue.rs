@@ -159,7 +159,7 @@ fn keys_as_etcds_recipes_write_them_hold_the_lock() {
 
         // No Proclaim takes the leader's key out of the queue.
         let key = acquire(&gateway, Line::Election, "e", second as i64).await.unwrap();
-        let rev = tickets(&site.operator, "e").await[0] as i64 + 1;
+        let rev = tickets(&site.operator, "e").await[0] as i64;
         for (named, is_done) in [(0, true), (first as i64, false), (second as i64, true)] {
             let leader = Some(election::LeaderKey { name: "e".into(), key: key.clone(), rev, lease: named });
             let request = election::ProclaimRequest { leader, value: "news".into() };
@@ -178,7 +178,7 @@ fn keys_as_etcds_recipes_write_them_hold_the_lock() {
 fn a_resumed_election_keeps_its_leader_or_is_refused() {
     for_seeds(async || {
         let (site, [gateway, _]) = open("queue-resumed").await;
-        let resumed = grant(&gateway, 0, TTL_S).await.unwrap();
+        let resumed = grant(&gateway, 0, 3_600).await.unwrap();
 
         // This is the transaction of a Proclaim in etcd's client library.
         let proclaim = async |key: &Bytes, created: i64, lease: i64| {
@@ -196,14 +196,17 @@ fn a_resumed_election_keeps_its_leader_or_is_refused() {
         };
 
         for (id, may_move) in [(7, false), (-7, false), (0x694d_7a3c_5e1f_0b07, true)] {
-            grant(&gateway, id, TTL_S).await.unwrap();
+            grant(&gateway, id, 3_600).await.unwrap();
             let key = acquire(&gateway, Line::Election, "e", id).await.unwrap();
-            let created = tickets(&site.operator, "e").await[0] as i64 + 1;
+            let created = tickets(&site.operator, "e").await[0] as i64;
             assert_eq!(proclaim(&key, created, id).await, Some(true), "{id}");
             assert_eq!(proclaim(&key, created + 1, resumed).await, Some(false), "{id}");
             for lease in [resumed, 0] {
                 assert_eq!(proclaim(&key, created, lease).await, may_move.then_some(true), "{id}");
-                assert_eq!(site.operator.wait_queue("e").leader().await.unwrap().0.expect("it still leads").key, key);
+                assert_eq!(
+                    site.operator.wait_queue("e").leader().await.unwrap().0.expect("it still leads").key,
+                    key
+                );
             }
             site.operator.delete(key).await.unwrap();
         }

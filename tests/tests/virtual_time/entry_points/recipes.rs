@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use synod_client::{CallError, Client, Lock, RecipeError, Revision};
+use synod_client::{CallError, Client, FencingToken, Lock, RecipeError, Revision};
 use tokio::time::{sleep, timeout};
 
 use super::faults::inject_faults;
@@ -28,7 +28,7 @@ struct Ledger {
     acknowledged: Cell<Revision>,
     /// Each client's lock, while it works under it.
     locks: [RefCell<Option<Lock>>; 2],
-    token: Cell<Revision>,
+    token: Cell<FencingToken>,
 }
 
 #[test]

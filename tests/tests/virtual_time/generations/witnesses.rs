@@ -25,7 +25,7 @@ struct Notes {
     /// The last state that each has seen.
     last: BTreeMap<&'static str, State>,
     /// Each fencing token, with the number of restores without a skip before its call began.
-    tokens: Vec<(Revision, u32)>,
+    tokens: Vec<(synod_client::FencingToken, u32)>,
     plain_restores: u32,
     /// Whether the first generation is gone. Only that one has been empty.
     is_loaded: bool,

@@ -15,7 +15,7 @@ use anyhow::{Context, bail};
 use rustix::process::{self, Pid, Signal, WaitOptions, getpid};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use synod_client::{LeaseId, Revision};
+use synod_client::{FencingToken, LeaseId};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -98,7 +98,7 @@ impl Guard {
     pub(super) async fn start(
         command: &[String],
         lease: LeaseId,
-        token: Revision,
+        token: FencingToken,
         may_read: bool,
     ) -> anyhow::Result<Guard> {
         tree::adopt_orphans()?;
