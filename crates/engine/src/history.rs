@@ -14,13 +14,14 @@
 //! - The changes that an archive hasn't saved yet. This is the only reason for which the history
 //!   may take more than an eighth of the disk.
 //!
-//! No acknowledged write depends on these files, so no error here stops the learner. Pages stay in
-//! memory while they can't be written, and a slow writer slows the learner down. If a page is
+//! A [`DiskFailure`] stops the learner (rule S3). After other errors, such as a full disk, pages
+//! stay in memory until they can be written. A slow writer slows the learner down. If a page is
 //! corrupt, its segment and all older ones are dropped. The history must have no gaps, because
 //! readers would silently miss changes (rule D9).
 
 mod backfill;
 mod backpressure;
+mod disk_failure;
 mod frame;
 mod index_files;
 mod retention;
@@ -50,6 +51,7 @@ use tracing::warn;
 
 use crate::integrity::lock;
 use backpressure::{Backpressure, MAX_PENDING_BYTES, MIN_PENDING_BYTES, PAUSE_MS};
+pub use disk_failure::DiskFailure;
 use frame::{FrameHeader, Packer};
 use index_files::{INDEX_PREFIX, IndexFiles};
 use retention::Retention;

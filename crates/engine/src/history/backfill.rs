@@ -14,6 +14,7 @@ use synod_journal::{Capacity, Disk, DiskFile};
 use synod_store::history::{OlderEnd, Page};
 use tracing::warn;
 
+use super::disk_failure::write_failed;
 use super::frame::Packer;
 use super::writer::{disk_share, frames};
 use super::{FileSet, HistoryFiles, Segment, UNFINISHED_FILE, WRITE_BYTES, if_exists, lock, segment_name};
@@ -30,9 +31,10 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let _only_writer = lock(&self.next);
         let Some((mut segment, pages)) = self.plan_older(self.disk.capacity(), now_s) else { return Ok(()) };
         let mut disk = self.disk.clone();
-        segment.bytes = self.write_segment(&mut disk, segment.number, &pages).inspect_err(|_| {
+        segment.bytes = self.write_segment(&mut disk, segment.number, &pages).map_err(|error| {
             // Free the space early. If this fails, the next attempt removes the file anyway.
             let _ = disk.remove(UNFINISHED_FILE);
+            write_failed(error)
         })?;
         segment.synced_bytes = segment.bytes;
 

@@ -13,6 +13,7 @@ use synod_protocol::metamorphic::Cap;
 use synod_store::history::{Page, PageHeader};
 use tracing::warn;
 
+use super::disk_failure::{sync_failed, write_failed};
 use super::frame::{Frame, Packer};
 use super::index_files::IndexSizes;
 use super::{
@@ -61,7 +62,7 @@ pub(super) fn disk_share(capacity: Capacity) -> u64 {
 
 impl<D: Disk + Clone> HistoryFiles<D> {
     /// Writes the pending pages, and removes old segments. `now_s` is the time in seconds since
-    /// 1970. A failed call should be retried later.
+    /// 1970. A failed call should be retried later, except after a [`DiskFailure`](super::DiskFailure).
     pub fn write(&self, now_s: u64) -> Result<()> {
         let ((next, packer), mut disk) = (&mut *lock(&self.next), self.disk.clone());
         let capacity = disk.capacity();
@@ -143,7 +144,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let first = lock(&self.file_set).first();
         self.index_files.write(&mut disk, first.map_or((Slot(u64::MAX), 0), |first| first.spot));
         if let Some(retention) = retention {
-            retention.save(&mut disk)?;
+            retention.save(&mut disk).map_err(write_failed)?;
             lock(&self.file_set).retention.record_saved(&retention, now_s);
         }
         Ok(())
@@ -158,13 +159,13 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             let file_set = lock(&self.file_set);
             !file_set.files.is_empty() && !file_set.is_short_lived()
         };
-        if has_files { self.disk.clone().sync_directory() } else { Ok(()) }
+        if has_files { self.disk.clone().sync_directory().map_err(write_failed) } else { Ok(()) }
     }
 
     /// Syncs the written pages about a megabyte at a time, like RocksDB's `bytes_per_sync`. Call
     /// this after each write. Otherwise the next checkpoint, or the kernel, would flush everything
     /// at once, and delay the votes of an acceptor on the same disk.
-    pub fn write_back(&self, _now_s: u64) -> Result<()> {
+    pub fn write_back(&self) -> Result<()> {
         self.sync_segments(WRITE_BYTES / 2)
     }
 
@@ -185,7 +186,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
 
         let mut disk = self.disk.clone();
         for Segment { number, bytes, .. } in &unsynced {
-            if_exists(disk.open(&segment_name(*number)))?.map_or(Ok(()), |mut file| file.sync())?;
+            if_exists(disk.open(&segment_name(*number)))?
+                .map_or(Ok(()), |mut file| file.sync().map_err(sync_failed))?;
             let files = &mut lock(&self.file_set).files;
             let synced = files.iter_mut().rfind(|file| file.number == *number);
             synced.into_iter().for_each(|file| file.synced_bytes = file.synced_bytes.max(*bytes));
@@ -219,6 +221,7 @@ fn append<D: Disk>(disk: &mut D, open: &mut Option<D::File>, file: Segment, run:
     let known = open.take().filter(|_| file.bytes > 0);
     let open = open.insert(known.map_or_else(|| disk.create(&segment_name(file.number)), Ok)?);
     open.write_at(file.bytes, &mut run.iter().flat_map(Frame::parts).collect::<Vec<_>>())
+        .map_err(write_failed)
 }
 
 impl FileSet {

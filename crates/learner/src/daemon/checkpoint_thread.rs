@@ -95,10 +95,10 @@ impl<S: Storage> CheckpointThread<S> {
         let submit: SubmitFn<S> = if host::is_virtual() {
             Box::new(move |job| {
                 let result = run_job(&mut writer, job, &synced_history, |_| {}).and_then(|ended| {
-                    while writer.tidy()? {}
+                    while writer.tidy().map_err(|error| error.to_string())? {}
                     Ok(ended)
                 });
-                let report = result.map_err(|error| error.to_string()).transpose();
+                let report = result.transpose();
                 report.is_none_or(|report| outbox.send(report).is_ok())
             })
         } else {
@@ -111,7 +111,7 @@ impl<S: Storage> CheckpointThread<S> {
                 }) {
                     let result =
                         run_job(&mut writer, job, &synced_history, |bytes| throttled.on_written(bytes));
-                    let Some(result) = result.map_err(|error| error.to_string()).transpose() else {
+                    let Some(result) = result.transpose() else {
                         continue;
                     };
                     let has_failed = result.is_err();
@@ -159,7 +159,7 @@ impl<S: Storage> CheckpointThread<S> {
 
         self.divergence.update(learner);
         self.restart.update(learner);
-        self.history.after_batch(learner);
+        self.history.after_batch(learner)?;
         if learner.needs_storage() {
             self.supply_storage(learner)?;
         }
@@ -294,11 +294,13 @@ fn run_job<K: CheckpointWriter>(
     job: Job<K::Snapshot>,
     history: &HistoryThread,
     on_written: impl Fn(u64),
-) -> Result<Option<Option<Slot>>, K::Error> {
+) -> Result<Option<Option<Slot>>, String> {
     match job {
         Job::Checkpoint(checkpoint) => {
-            history.sync();
-            return write_checkpoint(writer, *checkpoint, on_written).map(Some);
+            history.sync()?;
+            return write_checkpoint(writer, *checkpoint, on_written)
+                .map(Some)
+                .map_err(|error| error.to_string());
         }
         Job::Review => writer.request_review(),
         Job::Defragment(reply) => writer.request_defragmentation(reply),

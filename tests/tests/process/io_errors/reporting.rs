@@ -64,6 +64,37 @@ async fn a_read_only_disk_is_reported_and_waited_for() {
     daemons.stop(A1).await;
 }
 
+#[tokio::test]
+async fn s3_a_failed_write_or_sync_of_the_history_ends_the_learner() {
+    for (calls, error) in [("sync", Errno::IO), ("sync", Errno::NOSPC), ("write", Errno::IO)] {
+        let mut daemons = Daemons::prepare("history-sync", (1, 1, 1), TUNING);
+        let (history, mut switch) = (daemons.data_dir(L1).join("past"), None);
+        std::fs::create_dir_all(&history).unwrap();
+        daemons.start_as(L1, |command| {
+            switch = Some(Switch::new(command, calls, error.raw_os_error(), &history))
+        });
+        daemons.start_all();
+        daemons.form().await;
+        put(&daemons, 1, 10).await.close().await.unwrap();
+        wait_until_synced(&daemons, LearnerId(1), 4).await;
+
+        // Enough slots for another checkpoint.
+        switch.unwrap().set(true);
+        let client = daemons.client();
+        let writes = async {
+            loop {
+                let _ = client.put("key", "value").await;
+            }
+        };
+        let (code, log) = tokio::select! {
+            ended = daemons.ended(L1) => ended,
+            () = writes => unreachable!(),
+        };
+        assert_eq!(code, Some(1), "S3: {calls} failed with {error}: {log}");
+        synod_tests::says(&log, &["can't write the history to disk", "Check the disk"]);
+    }
+}
+
 /// Without checkpoints, the disk engine takes 16 MiB of changes. The leader takes writes only as
 /// long as some learner can, so there is a second one.
 #[tokio::test]
