@@ -15,6 +15,7 @@ KINDS = {
     "/api/v1": ["ConfigMap", "PersistentVolumeClaim", "Pod", "Secret", "Service"],
     "/apis/apps/v1": ["StatefulSet"],
     "/apis/policy/v1": ["PodDisruptionBudget"],
+    "/apis/cert-manager.io/v1": ["Certificate"],
 }
 
 
@@ -39,7 +40,7 @@ def respond(path: str, objects: list[Object]) -> Object | None:
     if path == "/api":
         return {"versions": ["v1"]}
     if path == "/apis":
-        return {"groups": [{"name": it, "versions": [{"groupVersion": f"{it}/v1", "version": "v1"}]} for it in ("apps", "policy")]}
+        return {"groups": [{"name": it, "versions": [{"groupVersion": f"{it}/v1", "version": "v1"}]} for it in ("apps", "policy", "cert-manager.io")]}
     if path in KINDS:
         resources = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True, "verbs": ["get", "list"]} for kind in KINDS[path]]
         return {"groupVersion": path.split("/", 2)[2], "resources": resources}

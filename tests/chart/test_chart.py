@@ -16,6 +16,8 @@ from harness import Object, Refused, as_running, as_uninstalled, render, render_
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/synod"
 RELEASED = "0d484502"
+# The chart of 0.1.5, which ignored its alias.
+WITHOUT_ALIASES = "78df88c6"
 # With an existing Secret, Helm generates no keys.
 BASE: Object = {"image": "synod:1", "tls": {"existingSecret": "keys"}}
 MONITORED: Object = {"image": "synod:1", "serviceMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}
@@ -31,6 +33,15 @@ def pod(objects: list[Object]) -> Any:
 
 def server(objects: list[Object]) -> Any:
     return pod(objects)["containers"][0]
+
+
+def allowances(objects: list[Object]) -> list[str]:
+    """The servers' variables that switch a check off."""
+    return [it["name"] for it in server(objects)["env"] if it["name"].startswith("SYNOD_ALLOW_")]
+
+
+def secret(name: str, *files: str) -> Object:
+    return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": dict.fromkeys(files, "eA==")}
 
 
 def identity(objects: list[Object]) -> Object:
@@ -51,10 +62,10 @@ class ChartTest(unittest.TestCase):
         # Helm must not find the user's own cluster.
         os.environ["KUBECONFIG"] = str(self.folder / "kubeconfig")
 
-    def released(self) -> Path:
-        chart = self.folder / "released"
+    def released(self, commit: str = RELEASED) -> Path:
+        chart = self.folder / commit
         chart.mkdir(exist_ok=True)
-        archive = subprocess.check_output(["git", "archive", f"{RELEASED}:deploy/helm/synod"], cwd=ROOT)
+        archive = subprocess.check_output(["git", "archive", f"{commit}:deploy/helm/synod"], cwd=ROOT)
         subprocess.run(["tar", "x", "-C", chart], input=archive, check=True)
         return chart
 
@@ -82,8 +93,9 @@ class ChartTest(unittest.TestCase):
     def test_the_released_charts_values_are_enough_as_with_reuse_values(self) -> None:
         chart = self.folder / "reused"
         shutil.copytree(CHART, chart)
-        shutil.copy(self.released() / "values.yaml", chart)
-        self.assertEqual(render(chart, values=BASE), render(CHART, values=BASE))
+        for commit in RELEASED, WITHOUT_ALIASES:
+            shutil.copy(self.released(commit) / "values.yaml", chart)
+            self.assertEqual(render(chart, values=BASE), render(CHART, values=BASE))
 
     def test_every_object_names_its_namespace_and_awkward_names_stay_strings(self) -> None:
         values = {**MONITORED, "fullnameOverride": "no", "backup": {"enabled": True}, "quota": "1Gi"}
@@ -125,6 +137,7 @@ class ChartTest(unittest.TestCase):
             ({"fullnameOverride": "Upper"}, "is invalid"),
             ({"podLabels": {"app.kubernetes.io/name": "x"}}, "selectors depend on it"),
             ({"tls": {"plaintextClients": True, "gatewaySecret": "x"}}, "would protect nothing"),
+            ({"tls": {"allowAnonymousClients": True}}, "needs tls.gatewaySecret"),
             ({"tls": {"existingSecret": "x", "users": ["app"]}}, "has no CA"),
             ({"tls": {"certManager": {"issuerRef": {"name": "x"}}}}, "would have no effect"),
             ({"serviceMonitor": {"enabled": True}}, "no client certificate"),
@@ -139,6 +152,89 @@ class ChartTest(unittest.TestCase):
         for key in "member", "fullNameOverride", "pod_labels":
             with self.subTest(key), self.assertRaisesRegex(Refused, "is unknown"):
                 render(self.parent(CHART, "etcd"), values={"etcd": {**BASE, key: 1}})
+
+    def test_another_charts_request_for_protection_is_refused_unless_it_is_listed_as_ignored(self) -> None:
+        parent = self.parent(CHART, "etcd")
+        requests = [
+            "etcd.auth.rbac.create=true", "etcd.auth.rbac.rootPassword=pw", "etcd.auth.rbac.existingSecret=s",
+            "etcd.auth.rbac.allowNoneAuthentication=false", "etcd.auth.token.enabled=true", "etcd.auth.token.privateKey.existingSecret=s",
+            "etcd.auth.client.secureTransport=true", "etcd.auth.client.enableAuthentication=true", "etcd.auth.peer.useAutoTLS=true",
+            "etcd.auth.tls.enabled=true", "etcd.networkPolicy.enabled=true", "etcd.networkPolicy.allowExternal=false",
+            "etcd.existingSecret=s", "etcd.rootPassword=pw", "etcd.extraEnvVarsSecret=s", "etcd.configuration=client-cert-auth: true",
+            "etcd.extraEnvVars[0].name=ETCD_ROOT_PASSWORD", "etcd.env.ETCD_CLIENT_CERT_AUTH=true", "global.etcd.auth.rbac.rootPassword=pw",
+        ]
+        values = {"etcd": {**BASE, "nameOverride": "etcd", "auth": {"rbac": {"enabled": False}}}}
+        flags = [f"--set={it}" for it in requests]
+        with self.assertRaisesRegex(Refused, "ask for protection") as refusal:
+            render(parent, *flags, values=values)
+
+        hinted = re.findall(r"etcd\.ignoredValues='\{(.*)\}'", str(refusal.exception))[0]
+        self.assertEqual(set(hinted.split(",")), {re.split(r"[=\[]|\.ETCD_", it.removeprefix("etcd."))[0] for it in requests})
+        render(parent, *flags, f"--set=etcd.ignoredValues={{{hinted}}}", values=values)
+        render(parent, *flags[:3], "--set=etcd.ignoredValues={auth.rbac}", values=values)
+        self.assertRaisesRegex(Refused, "no effect: auth.token.enabled\n", render, parent, *flags[:5], "--set=etcd.ignoredValues={auth.rbac}", values=values)
+
+    def test_another_charts_values_that_ask_for_no_protection_change_nothing(self) -> None:
+        plain = {"secureTransport": False, "useAutoTLS": False, "existingSecret": "", "certFilename": "cert.pem"}
+        others = {
+            "auth": {
+                "rbac": {"create": False, "allowNoneAuthentication": True, "rootPassword": "", "existingSecretPasswordKey": "key"},
+                "token": {"enabled": False, "type": "jwt", "privateKey": {"filename": "jwt.pem"}},
+                "tls": {"enabled": False, "verify": True}, "client": plain, "peer": plain,
+            },
+            "networkPolicy": {"enabled": False, "allowExternal": False}, "usePasswordFiles": True, "replicaCount": 3, "password": "",
+            "extraEnvVars": [{"name": "ALLOW_NONE_AUTHENTICATION", "value": "yes"}], "containerSecurityContext": {"enabled": True},
+        }
+        shared = {"security": {"allowInsecureImages": True}, "postgresql": {"auth": {"password": "pw"}}}
+        parent, own = self.parent(CHART, "etcd"), {**BASE, "nameOverride": "etcd"}
+        self.assertEqual(render(parent, values={"etcd": {**own, **others}, "global": shared}), render(parent, values={"etcd": own}))
+
+    def test_a_gateway_secret_may_lack_its_ca_only_on_request(self) -> None:
+        def install(files: list[str], values: Object, allows: bool = False) -> list[str]:
+            tls = {**BASE["tls"], "gatewaySecret": "clients", "allowAnonymousClients": allows}
+            return allowances(render_live(CHART, [secret("clients", *files)], self.folder, {**BASE, **values, "tls": tls}, "synod"))
+
+        variable = "SYNOD_ALLOW_ANONYMOUS_CLIENTS"
+        self.assertRaisesRegex(Refused, "has no ca.pem", install, ["gateway.pem", "ca.crt"], {})
+        self.assertEqual(install(["gateway.pem", "ca.pem"], {}), [])
+        self.assertEqual(install(["gateway.pem"], {}, allows=True), [variable])
+        self.assertEqual(install(["gateway.pem"], {"env": {variable: 1}}), [variable])
+
+    def test_only_the_charts_own_issuer_is_trusted_with_all_its_certificates(self) -> None:
+        outside = {"enabled": True, "issuerRef": {"name": "company"}}
+        cases: list[tuple[Object, bool]] = [
+            ({"certManager": {"enabled": True}}, True),
+            ({"certManager": outside}, False),
+            ({"certManager": {"enabled": True}, "existingSecret": "x"}, False),
+            ({"certManager": {**outside, "allowForeignCertificates": True}}, True),
+        ]
+        for tls, is_trusted in cases:
+            found = allowances(render(CHART, values={**BASE, "tls": tls}))
+            self.assertEqual(found, ["SYNOD_ALLOW_FOREIGN_CERTIFICATES"] if is_trusted else [])
+
+    def test_an_outside_issuer_signs_a_users_namespace_too(self) -> None:
+        tls = {"certManager": {"enabled": True, "issuerRef": {"name": "company"}}, "users": ["app"]}
+        objects = render(CHART, "-n", "prod", values={**BASE, "tls": tls})
+        names = next(it["spec"]["dnsNames"] for it in objects if it["metadata"]["name"] == "synod-user-app")
+        self.assertEqual(names, ["app.client.synod.synod.internal", "user-of.synod-members.prod.svc"])
+
+    def test_an_upgrade_that_may_lock_out_an_issuers_clients_needs_a_decision(self) -> None:
+        outside = {"enabled": True, "issuerRef": {"name": "company"}}
+        values = {**BASE, "tls": {"certManager": outside}}
+        live = as_running(render(self.released(), values=values), "synod")
+        self.assertRaisesRegex(Refused, "allowForeignCertificates=false", self.upgrade, live, values)
+
+        self.upgrade(live, {**BASE, "tls": {"certManager": outside, "users": ["app"]}})
+        self.upgrade(live, {**BASE, "tls": {"certManager": {**outside, "allowForeignCertificates": False}}})
+        self.upgrade(as_running(render(CHART, values=values), "synod"), values)
+
+    def test_the_chart_replaces_no_ca_that_is_in_use(self) -> None:
+        live, own = as_running(render(CHART, values=BASE), "synod"), {"image": "synod:1", "tls": {"users": ["app"]}}
+        self.assertRaisesRegex(Refused, "tls.existingSecret=keys", self.upgrade, live, own)
+        self.upgrade(as_running(self.upgrade(live, {**own, "manualRollout": True}), "synod"), own)
+
+        for left in "synod-tls", "synod-user-app":
+            self.assertRaisesRegex(Refused, "synod-ca is missing", render_live, CHART, [secret(left, "ca.pem")], self.folder, own, "synod")
 
     def test_the_known_keys_are_those_of_the_schema(self) -> None:
         listed = (CHART / "templates/value-checks.yaml").read_text().partition("$known := list")[2].partition("}}")[0]
@@ -268,7 +364,7 @@ class ChartTest(unittest.TestCase):
         self.assertRaisesRegex(Refused, "wouldn't trust each other", self.upgrade, live, switched)
 
     def test_a_released_subchart_keeps_its_names_by_the_refusals_hint(self) -> None:
-        old = render(self.parent(self.released(), "etcd"), values={"etcd": BASE}, release="shop")
+        old = render(self.parent(self.released(WITHOUT_ALIASES), "etcd"), values={"etcd": BASE}, release="shop")
         live, parent = as_running(old, "shop"), self.parent(CHART, "etcd")
         with self.assertRaisesRegex(Refused, "would rename") as refusal:
             self.upgrade(live, {"etcd": BASE}, parent, "shop")
@@ -284,7 +380,7 @@ class ChartTest(unittest.TestCase):
         self.assertRaisesRegex(Refused, "would rename", self.upgrade, live, {**values, "fullnameOverride": "third"})
 
     def test_without_lookup_a_subchart_that_may_be_released_must_choose_its_name(self) -> None:
-        old, parent = render(self.parent(self.released(), "etcd"), values={"etcd": BASE}, release="shop"), self.parent(CHART, "etcd")
+        old, parent = render(self.parent(self.released(WITHOUT_ALIASES), "etcd"), values={"etcd": BASE}, release="shop"), self.parent(CHART, "etcd")
         with self.assertRaisesRegex(Refused, "etcd.nameOverride=synod .*etcd.nameOverride=etcd"):
             render(parent, values={"etcd": BASE}, release="shop")
 

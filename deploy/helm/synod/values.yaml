@@ -12,6 +12,9 @@ nameOverride: ""
 fullnameOverride: ""
 # To add this cluster beside another one of the same release, set its full name here. That confirms that it is no rename.
 additionalCluster: ""
+# Under a parent chart, values of other etcd charts that ask for protection are refused, unless they are listed here.
+# An example is [auth.rbac].
+ignoredValues: []
 
 # 1, 3 or 5. To change it later, see "Change the number of members" in docs/kubernetes.md.
 members: 3
@@ -78,11 +81,16 @@ tls:
     enabled: false
     # An issuer such as {kind: Issuer, name: my-ca}. Without it, cert-manager creates a CA for this cluster.
     issuerRef: {}
+    # Whether all certificates of your own issuer are etcd clients of this cluster, even those without its names.
+    # If so, they have full access until you enable authentication.
+    allowForeignCertificates:
   # A Secret with the .pem files of `synod admin certificates`. Without it, the chart creates a CA and all certificates.
   existingSecret: ""
   # A Secret with gateway.pem and ca.pem, if etcd clients should use a CA other than the cluster's.
-  # Without ca.pem, clients need no certificate.
   gatewaySecret: ""
+  # Lets that Secret lack ca.pem, so that etcd clients use TLS but need no certificate.
+  # They have full access until you enable authentication.
+  allowAnonymousClients: false
   # Whether your own certificate for etcd clients names the pods, NAME-1.NAME-members.NAMESPACE.svc and so on.
   # If so, each member advertises its own URL instead of the Service's.
   namesPods: false

@@ -78,6 +78,11 @@ labels: {{ merge (include "synod.labels" $root | fromYaml) (slice . 2 | first | 
 {{ if (.Values.tls.certManager).enabled }}true{{ end }}
 {{- end }}
 
+{{/* Not empty if the servers' certificate comes from an issuer of cert-manager that isn't the chart's. */}}
+{{- define "synod.hasOutsideIssuer" -}}
+{{ if and (include "synod.hasCertManager" .) (or .Values.tls.certManager.issuerRef .Values.tls.existingSecret) }}true{{ end }}
+{{- end }}
+
 {{/* The name of the Secret with the servers' certificates. */}}
 {{- define "synod.tlsSecret" -}}
 {{ .Values.tls.existingSecret | default (print (include "synod.name" .) (ternary "-tls" "-server-cert" (empty (include "synod.hasCertManager" .)))) }}

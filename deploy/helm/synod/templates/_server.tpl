@@ -65,6 +65,13 @@ spec:
         {{- if not (hasKey (.Values.env | default dict) "SYNOD_INITIAL_QUOTA_BYTES") }}
         - {name: SYNOD_INITIAL_QUOTA_BYTES, value: {{ include "synod.quota" . | default (div (include "synod.bytes" .Values.storage.size) 10) | quote }}}
         {{- end }}
+        {{- if and $tls.allowAnonymousClients (not (hasKey (.Values.env | default dict) "SYNOD_ALLOW_ANONYMOUS_CLIENTS")) }}
+        - {name: SYNOD_ALLOW_ANONYMOUS_CLIENTS, value: "1"}
+        {{- end }}
+        {{- /* The CA that the chart requests signs only for this cluster. */}}
+        {{- if and $hasCertManager (or $tls.certManager.allowForeignCertificates (not (include "synod.hasOutsideIssuer" .))) }}
+        - {name: SYNOD_ALLOW_FOREIGN_CERTIFICATES, value: "1"}
+        {{- end }}
         {{- range $variable, $value := .Values.env }}
         - {name: {{ quote $variable }}, value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}}
         {{- end }}

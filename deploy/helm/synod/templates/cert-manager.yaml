@@ -48,7 +48,12 @@ spec:
   secretName: {{ $name }}-user-{{ . }}-cert
   {{- include "synod.certificateTerms" $issuer | nindent 2 }}
   usages: [digital signature, client auth]
-  dnsNames: [{{ . }}.client{{ $suffix }}]
+  dnsNames:
+    - {{ . }}.client{{ $suffix }}
+    {{- if $.Values.tls.certManager.issuerRef }}
+    # By this name, a cluster with the same name in another namespace refuses the certificate.
+    - user-of.{{ include "synod.domain" $ }}
+    {{- end }}
 {{- end }}
 {{- end }}
 

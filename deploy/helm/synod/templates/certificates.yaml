@@ -33,6 +33,11 @@ data: {{- (lookup "v1" "Secret" .root.Release.Namespace .name).data | default .d
 {{- if lookup "v1" "Secret" .Release.Namespace (print $name "-tls") }}
 {{- fail (printf "the Secret %s-ca is missing, and a new CA wouldn't match the certificates in %[1]s-tls\nhint: restore that Secret, or add %stls.existingSecret=%[1]s-tls" $name (include "synod.set" .)) }}
 {{- end }}
+{{- range include "synod.users" . | splitList " " | compact }}
+{{- if lookup "v1" "Secret" $.Release.Namespace (print $name "-user-" .) }}
+{{- fail (printf "the Secret %s-ca is missing, and a new CA wouldn't accept the certificate in %[1]s-user-%s\nhint: restore %[1]s-ca, or delete the users' Secrets to get new ones" $name .) }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- $trusted := b64enc $ca.Cert }}
 {{- include "synod.secret" (dict "root" . "name" (print $name "-ca") "data" (dict "ca.pem" $trusted "ca.key" (b64enc $ca.Key))) }}

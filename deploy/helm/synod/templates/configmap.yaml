@@ -21,6 +21,7 @@ metadata:
   annotations: {helm.sh/resource-policy: keep}
 data:
   members: {{ $members | quote }}
+  chart: {{ .Chart.Version | quote }}
   {{- if include "synod.hasCertManager" . }}
   external.toml: |
     identity = ["/etc/synod/tls.crt", "/etc/synod/tls.key"]

@@ -25,9 +25,31 @@
 {{- $needsClientSide := and (not $liveHash) (not (hasPrefix "v3." .Capabilities.HelmVersion.Version)) }}
 {{- $manually := print $set "manualRollout=true" (ternary " --server-side=false" "" $needsClientSide) }}
 
+{{- $liveConfig := (lookup "v1" "ConfigMap" $namespace $name).data | default dict }}
+{{- $hadCertManager := get $liveConfig "external.toml" }}
+{{- $tls := .Values.tls }}
+
+{{- /* The chart of 0.1.6 didn't record its version, and admitted all certificates of an issuer. Without tls.users, the clients may rely on that. */}}
+{{- $hasUnknownClients := and (include "synod.hasOutsideIssuer" .) (not (or $tls.users $tls.plaintextClients)) }}
+{{- if and $live $hadCertManager (not $liveConfig.chart) $hasUnknownClients (kindIs "invalid" $tls.certManager.allowForeignCertificates) }}
+{{- fail (join "\n" (list
+  (printf "after this upgrade, an etcd client's certificate from the servers' issuer needs the DNS name USER.client.%s.synod.internal, or client.%[1]s.synod.internal for the access that it has now. Nothing was changed." $name)
+  (printf "hint: when your clients have such certificates, add %stls.certManager.allowForeignCertificates=false. If the issuer serves only this cluster, set that value to true instead" $set))) }}
+{{- end }}
+
+{{- /* An upgrade that has lost its tls.existingSecret would create another CA, or return to one that was replaced. */}}
+{{- if and $live (not (or $tls.existingSecret .Values.manualRollout)) (eq (empty $hadCertManager) (empty (include "synod.hasCertManager" .))) }}
+{{- range $live.spec.template.spec.volumes }}
+{{- range ternary (dig "projected" "sources" list .) list (eq .name "cluster") }}
+{{- if and .secret (ne .secret.name (include "synod.tlsSecret" $)) }}
+{{- fail (printf "this upgrade would replace the certificates in the Secret %s with the chart's, whose CA the members and clients may not trust. Nothing was changed.\nhint: add %stls.existingSecret=%[1]s. To replace the CA with a short outage, add %[3]s, and then delete all pods at once" .secret.name $set $manually) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- $members := min .Values.members (dig "spec" "replicas" 0 $live) | int }}
 {{- if and (gt $members 1) (not .Values.manualRollout) }}
-{{- $hadCertManager := lookup "v1" "ConfigMap" $namespace $name | dig "data" "external.toml" "" }}
 {{- if and (dig "status" "readyReplicas" 0 $live) (ne (empty $hadCertManager) (empty (include "synod.hasCertManager" .))) }}
 {{- fail (printf "tls.certManager.enabled can't change in a rolling update, because old and new pods wouldn't trust each other. Nothing was changed.\nhint: if a short outage is acceptable, add %s, and then delete all pods at once" $manually) }}
 {{- end }}

@@ -7,7 +7,7 @@ Under a parent, refuse only a key that differs from one of ours by case, separat
 */}}
 {{- $known := list
   "additionalCluster" "affinity" "antiAffinity" "backup" "enabled" "env" "extraArgs" "extraEnv" "extraVolumeMounts"
-  "extraVolumes" "fullnameOverride" "global" "healAfter" "image" "imagePullPolicy" "imagePullSecrets" "manualRollout" "members"
+  "extraVolumes" "fullnameOverride" "global" "healAfter" "ignoredValues" "image" "imagePullPolicy" "imagePullSecrets" "manualRollout" "members"
   "nameOverride" "nodeSelector" "openshift" "podAnnotations" "podLabels" "podSecurityContext" "priorityClassName" "prometheusRule" "quota"
   "resizeFrom" "resources" "restore" "service" "serviceMonitor" "storage" "tls" "tolerations" "topologySpreadConstraints" }}
 {{- range $key, $_ := .Values }}
@@ -32,6 +32,16 @@ Under a parent, refuse only a key that differs from one of ours by case, separat
 {{- $tls := .Values.tls }}
 {{- if and $tls.plaintextClients $tls.gatewaySecret }}
 {{- fail (printf "tls.gatewaySecret would protect nothing, because tls.plaintextClients is set\nhint: add %stls.gatewaySecret= or %[1]stls.plaintextClients=false" $set) }}
+{{- end }}
+{{- if and $tls.allowAnonymousClients (or (not $tls.gatewaySecret) (include "synod.hasCertManager" .)) }}
+{{- fail (printf "tls.allowAnonymousClients would have no effect, because it needs tls.gatewaySecret, and doesn't work with cert-manager\nhint: add %stls.allowAnonymousClients=false" $set) }}
+{{- end }}
+{{- $allowsAnonymous := or $tls.allowAnonymousClients (contains "SYNOD_ALLOW_ANONYMOUS_CLIENTS" (toJson (list .Values.env .Values.extraEnv))) }}
+{{- if and $tls.gatewaySecret (not $allowsAnonymous) (not (include "synod.hasCertManager" .)) }}
+{{- $files := (lookup "v1" "Secret" .Release.Namespace $tls.gatewaySecret).data }}
+{{- if and $files (not (hasKey $files "ca.pem")) }}
+{{- fail (printf "the Secret %s has no ca.pem, so the servers couldn't verify etcd clients, and wouldn't start\nhint: add the clients' CA under that name. To admit clients without a certificate, add %stls.allowAnonymousClients=true" $tls.gatewaySecret $set) }}
+{{- end }}
 {{- end }}
 {{- if and $tls.existingSecret $tls.users }}
 {{- fail (printf "tls.users can't be used with tls.existingSecret, because the chart has no CA to sign their certificates\nhint: add %stls.users=null, and issue the certificates with your own CA" $set) }}
