@@ -6,9 +6,9 @@
 #[cfg(not(any(feature = "aws-lc-rs", feature = "ring")))]
 mod no_crypto;
 
-use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
-use std::io::{self, ErrorKind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::panic::resume_unwind;
@@ -23,10 +23,10 @@ use rcgen::KeyPair;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose,
 };
-use synod_journal::directory::{Readers, replace};
 use synod_link::{CA_FILE, GATEWAY, certified_name, holder, inspect, user_holder};
 use synod_protocol::cluster::Protection;
 use synod_protocol::{ClientId, Cluster};
+use tempfile::{NamedTempFile, TempPath};
 
 /// The file with the authority's key.
 pub const AUTHORITY_KEY: &str = "ca.key";
@@ -79,6 +79,19 @@ pub enum CertificatesError {
         /// What was found instead.
         why: String,
     },
+    /// The directory's files don't belong to one authority, so its certificates can't be renewed.
+    #[error(
+        "cannot renew the certificates in {}: {why}; nothing was changed\n\
+         hint: use the directory in which `synod admin certificates` created ca.key and ca.pem, or restore \
+         the file. If ca.key is lost, pass --new-ca, and follow \"Rotate the CA\" in docs/security.md",
+        directory.display()
+    )]
+    OtherAuthority {
+        /// The directory.
+        directory: PathBuf,
+        /// What is missing or doesn't match.
+        why: String,
+    },
     /// The authority's key can't be used.
     #[error(
         "cannot create a certificate for {name}: {error}\nhint: check that ca.key was created by `synod admin certificates`"
@@ -93,12 +106,36 @@ pub enum CertificatesError {
 
 /// Issues a certificate for every process in the cluster file, one for clients, and one for
 /// gateways. It also renews the directory's other certificates: those of users and of members added
-/// later. The gateways' certificate keeps all its hosts. All are valid from a day before `now`. The
-/// first call creates the authority. Returns the paths of the files.
+/// later. The gateways' certificate keeps all its hosts. All are valid from a day before `now`. In a
+/// directory without certificates, it creates the authority. Returns the paths of the files.
+///
+/// # Errors
+/// If the directory has certificates but not their authority, a file can't be written, or the
+/// cluster's name isn't valid in a certificate.
+pub fn make(cluster: &Cluster, directory: &Path, now: SystemTime) -> Result<Vec<PathBuf>, CertificatesError> {
+    let wanted = wanted_certificates(cluster, directory)?;
+    let existing = Vec::from_iter(wanted.keys().filter(|path| path.symlink_metadata().is_ok()));
+    Authority::load(directory, &existing, now)?.issue(directory, wanted, now)
+}
+
+/// Like [`make`], but replaces the authority. `ca.pem` then has the new authority first, and
+/// processes keep trusting the older ones until they are deleted from it.
 ///
 /// # Errors
 /// If a file can't be written, or the cluster's name isn't valid in a certificate.
-pub fn make(cluster: &Cluster, directory: &Path, now: SystemTime) -> Result<Vec<PathBuf>, CertificatesError> {
+pub fn make_with_new_authority(
+    cluster: &Cluster,
+    directory: &Path,
+    now: SystemTime,
+) -> Result<Vec<PathBuf>, CertificatesError> {
+    let wanted = wanted_certificates(cluster, directory)?;
+    Authority::generate(read(&directory.join(CA_FILE))?, now)?.issue(directory, wanted, now)
+}
+
+/// The files to issue, each with the names of its certificate.
+type Wanted = BTreeMap<PathBuf, Vec<String>>;
+
+fn wanted_certificates(cluster: &Cluster, directory: &Path) -> Result<Wanted, CertificatesError> {
     let name = |holder: &str| certified_name(holder, &cluster.name);
     let file = |holder: &str| directory.join(format!("{holder}.pem"));
     let of_process = |holder: &str| (file(holder), vec![name(holder), name(METRICS)]);
@@ -123,10 +160,7 @@ pub fn make(cluster: &Cluster, directory: &Path, now: SystemTime) -> Result<Vec<
             wanted.entry(renewed.0).or_insert(renewed.1);
         }
     }
-    make_directory(directory)?;
-    let authority = authority(directory, now)?;
-    make_all(directory, &wanted, now, &authority)?;
-    Ok([directory.join(CA_FILE)].into_iter().chain(wanted.into_keys()).collect())
+    Ok(wanted)
 }
 
 /// The names that the cluster file requires in the gateways' certificate. etcd's clients know a
@@ -209,7 +243,12 @@ pub fn make_for_user(
         return refuse(format!("the cluster trusts a different CA, in {}", in_use.display()));
     }
     let own = directory.join(user);
-    make_one(directory, &own.join(CLIENT), &[name], now, &authority(directory, now)?)?;
+    let authority = match Authority::load(directory, &[], now) {
+        // Replacing the authority is no remedy for one user.
+        Err(CertificatesError::OtherAuthority { why, .. }) => return refuse(why),
+        loaded => loaded?,
+    };
+    authority.issue(directory, [(own.join(CLIENT), vec![name])].into(), now)?;
     Ok(own)
 }
 
@@ -241,106 +280,142 @@ fn list_certificates(directory: &Path) -> impl Iterator<Item = (String, Vec<Stri
     })
 }
 
-fn make_directory(path: &Path) -> Result<(), CertificatesError> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.map_err(|error| CertificatesError::File { path: path.into(), error })
+/// A directory's authority, as it will be once the new certificates are written. One authority may
+/// serve several clusters, because each certificate contains its cluster's name.
+struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    /// The content of `ca.pem`.
+    trusted: String,
+    /// The authority's own files that must be written, by name and in order.
+    changes: Vec<(&'static str, String)>,
 }
 
-/// Writes several certificates at a time. Each takes two syncs, and a member with automatic TLS
-/// renews all of them at each start.
-fn make_all(
-    directory: &Path,
-    wanted: &BTreeMap<PathBuf, Vec<String>>,
-    now: SystemTime,
-    authority: &Issuer<'_, KeyPair>,
-) -> Result<(), CertificatesError> {
-    const AT_A_TIME: usize = 16;
+impl Authority {
+    /// Creates an authority, and lists it before the `older` ones.
+    fn generate(older: Option<String>, now: SystemTime) -> Result<Authority, CertificatesError> {
+        let key = KeyPair::generate().map_err(unusable_key)?;
+        let key_text = key.serialize_pem();
+        let (issuer, own) = self_signed(key, now).map_err(unusable_key)?;
+        let trusted = own + older.as_deref().unwrap_or_default();
 
-    for group in Vec::from_iter(wanted).chunks(AT_A_TIME) {
-        thread::scope(|scope| {
-            let mut writers = Vec::new();
-            for &(path, names) in group {
-                let write = move || make_one(directory, path, names, now, authority);
-                match thread::Builder::new().spawn_scoped(scope, write) {
-                    Ok(writer) => writers.push(writer),
-                    Err(_) => write()?,
-                }
+        // After a crash between these two files, the next run can continue. It accepts the old key
+        // beside the extended `ca.pem`, and a key alone in an empty directory.
+        let mut changes = vec![(CA_FILE, trusted.clone()), (AUTHORITY_KEY, key_text)];
+        if older.is_none() {
+            changes.reverse();
+        }
+        Ok(Authority { issuer, trusted, changes })
+    }
+
+    /// Loads the authority that has signed the `existing` certificates, and renews it during its
+    /// last year. Creates an authority only if the directory has no trace of one.
+    fn load(
+        directory: &Path,
+        existing: &[&PathBuf],
+        now: SystemTime,
+    ) -> Result<Authority, CertificatesError> {
+        let refuse = |why| Err(CertificatesError::OtherAuthority { directory: directory.into(), why });
+        let trusted = read(&directory.join(CA_FILE))?;
+        let Some(key) = read(&directory.join(AUTHORITY_KEY))? else {
+            if trusted.is_some() || !existing.is_empty() {
+                return refuse(format!("there is no {AUTHORITY_KEY}"));
             }
+            return Authority::generate(None, now);
+        };
+        let (issuer, renewed) = match KeyPair::from_pem(&key) {
+            Ok(key) => self_signed(key, now).map_err(unusable_key)?,
+            Err(error) => return refuse(format!("{AUTHORITY_KEY} is unusable ({error})")),
+        };
 
-            writers
-                .into_iter()
-                .try_for_each(|writer| writer.join().unwrap_or_else(|panic| resume_unwind(panic)))
-        })?;
+        // A lost `ca.pem` can be rebuilt from the key, if the certificates show that it is theirs.
+        let Some(trusted) = trusted else {
+            let is_signed = |path: &&PathBuf| {
+                fs::read_to_string(path).is_ok_and(|text| inspect::verify(&text, &renewed, now).is_ok())
+            };
+            if !existing.is_empty() && !existing.iter().any(is_signed) {
+                return refuse(format!(
+                    "there is no {CA_FILE}, and {AUTHORITY_KEY} has signed no valid certificate"
+                ));
+            }
+            return Ok(Authority { issuer, changes: vec![(CA_FILE, renewed.clone())], trusted: renewed });
+        };
+
+        // An authority that has expired can prove its key only at its last moment.
+        let end = inspect::names_and_expiry(&directory.join(CA_FILE))
+            .map(|(_, end)| UNIX_EPOCH + Duration::from_secs(end));
+        let probe = |at| {
+            let text = certificate(vec!["localhost".into()], at, &issuer).map_err(|it| it.to_string())?;
+            inspect::verify(&text, &trusted, at)
+        };
+        if let Err(why) = probe(SystemTime::now())
+            && end.is_none_or(|end| probe(end).is_err())
+        {
+            return refuse(format!("{AUTHORITY_KEY} doesn't belong to {CA_FILE} ({why})"));
+        }
+
+        // The authority's certificate must outlast the certificates that it signs.
+        if end.is_some_and(|end| end < now + VALIDITY) {
+            let trusted = renewed + &trusted;
+            return Ok(Authority { issuer, changes: vec![(CA_FILE, trusted.clone())], trusted });
+        }
+        Ok(Authority { issuer, trusted, changes: Vec::new() })
     }
-    Ok(())
+
+    /// Signs and writes the `wanted` certificates. A user's directory also gets a copy of `ca.pem`.
+    /// Returns the paths of `ca.pem` and the certificates.
+    fn issue(
+        self,
+        directory: &Path,
+        wanted: Wanted,
+        now: SystemTime,
+    ) -> Result<Vec<PathBuf>, CertificatesError> {
+        let public = directory.join(CA_FILE);
+        let mut files =
+            Vec::from_iter(self.changes.iter().map(|(name, text)| (directory.join(name), text.clone())));
+        for (path, names) in &wanted {
+            let copy = path.with_file_name(CA_FILE);
+            if copy != public {
+                files.push((copy, self.trusted.clone()));
+            }
+            files.push((path.clone(), self.sign(directory, names, now)?));
+        }
+
+        write_all(&files)?;
+        Ok([public].into_iter().chain(wanted.into_keys()).collect())
+    }
+
+    /// Returns a new certificate with its key, after verifying that processes would accept it.
+    fn sign(&self, directory: &Path, names: &[String], now: SystemTime) -> Result<String, CertificatesError> {
+        let issue = |at: SystemTime| {
+            certificate(names.into(), at, &self.issuer)
+                .map_err(|error| CertificatesError::Refused { name: names[0].clone(), error })
+        };
+        let text = issue(now)?;
+        let mut verdict = inspect::verify(&text, &self.trusted, now);
+        // A backdated certificate may be older than its authority, which must be valid when it is used.
+        let present = SystemTime::now();
+        if verdict.is_err() && now < present {
+            verdict = inspect::verify(&issue(present)?, &self.trusted, present);
+        }
+        verdict.map(|()| text).map_err(|why| CertificatesError::NoAuthority {
+            directory: directory.into(),
+            why: format!("certificates signed with this ca.key would be rejected ({why})"),
+        })
+    }
 }
 
-/// Writes a new certificate with its key, after verifying that processes would accept it. A user's
-/// directory also gets a copy of the trusted authorities.
-fn make_one(
-    directory: &Path,
-    path: &Path,
-    names: &[String],
-    now: SystemTime,
-    authority: &Issuer<'_, KeyPair>,
-) -> Result<(), CertificatesError> {
-    let issue = |at: SystemTime| {
-        certificate(names.into(), at, authority)
-            .map_err(|error| CertificatesError::Refused { name: names[0].clone(), error })
-    };
-    let text = issue(now)?;
-    let (trusted, copy) = (directory.join(CA_FILE), path.with_file_name(CA_FILE));
-    let mut verdict = inspect::verify(&text, &trusted, now);
-    // A backdated certificate may be older than its authority, which must be valid when it is used.
-    let present = SystemTime::now();
-    if verdict.is_err() && now < present {
-        verdict = inspect::verify(&issue(present)?, &trusted, present);
-    }
-    verdict.map_err(|why| CertificatesError::NoAuthority {
-        directory: directory.into(),
-        why: format!("certificates signed with this ca.key would be rejected ({why})"),
-    })?;
-    if copy != trusted {
-        make_directory(path.parent().unwrap_or(directory))?;
-        let copied = fs::read_to_string(&trusted).and_then(|text| write(&copy, &text));
-        copied.map_err(|error| CertificatesError::File { path: copy, error })?;
-    }
-    write(path, &text).map_err(|error| CertificatesError::File { path: path.into(), error })
-}
-
-/// Loads the authority, or creates it if its key is missing. Processes keep trusting an older
-/// authority until it is deleted from `ca.pem`. One authority may serve several clusters, because
-/// each certificate contains its cluster's name.
-fn authority(directory: &Path, now: SystemTime) -> Result<Issuer<'static, KeyPair>, CertificatesError> {
-    let (public, secret) = (directory.join(CA_FILE), directory.join(AUTHORITY_KEY));
-    let name = "Synod".to_string();
-    let refuse = |error| CertificatesError::Refused { name: name.clone(), error };
-    let read = |path: &PathBuf| match fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(CertificatesError::File { path: path.clone(), error }),
-    };
-    let mut params = params(Vec::new(), now, AUTHORITY_VALIDITY).map_err(refuse)?;
-    params.distinguished_name.push(DnType::CommonName, name.clone());
+/// The authority with this key, and a new certificate for it as PEM.
+fn self_signed(key: KeyPair, now: SystemTime) -> Result<(Issuer<'static, KeyPair>, String), rcgen::Error> {
+    let mut params = params(Vec::new(), now, AUTHORITY_VALIDITY)?;
+    params.distinguished_name.push(DnType::CommonName, "Synod");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let (known, trusted) = (read(&secret)?, read(&public)?);
-    let key = match &known {
-        Some(text) => KeyPair::from_pem(text),
-        None => KeyPair::generate(),
-    };
-    let key = key.map_err(refuse)?;
-    // The authority's certificate must outlast the certificates that it signs.
-    let end = inspect::names_and_expiry(&public).map(|(_, end)| UNIX_EPOCH + Duration::from_secs(end));
-    if known.is_none() || trusted.is_none() || end.is_some_and(|end| end < now + VALIDITY) {
-        let text = params.self_signed(&key).map_err(refuse)?.pem() + &trusted.unwrap_or_default();
-        // The certificate is written before the key, so that nothing is ever signed by an untrusted
-        // key.
-        for (path, text) in [(&public, text), (&secret, key.serialize_pem())] {
-            write(path, &text).map_err(|error| CertificatesError::File { path: path.clone(), error })?;
-        }
-    }
-    Ok(Issuer::new(params, key))
+    let text = params.self_signed(&key)?.pem();
+    Ok((Issuer::new(params, key), text))
+}
+
+fn unusable_key(error: rcgen::Error) -> CertificatesError {
+    CertificatesError::Refused { name: "the CA".into(), error }
 }
 
 /// Generates a key and a certificate with these names, as PEM.
@@ -367,9 +442,64 @@ fn params(names: Vec<String>, now: SystemTime, valid: Duration) -> Result<Certif
     Ok(params)
 }
 
-/// Atomically replaces a file with one that only its owner may read.
-fn write(path: &Path, text: &str) -> io::Result<()> {
-    replace(path, text.as_bytes(), Readers::Owner)
+/// Reads a file, if it exists. A dangling link is an error, because its file may be on a disk that
+/// isn't mounted.
+fn read(path: &Path) -> Result<Option<String>, CertificatesError> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Ok(None),
+        result => result.map(Some).map_err(failed(path)),
+    }
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> CertificatesError {
+    move |error| CertificatesError::File { path: path.into(), error }
+}
+
+/// Replaces these files, in order, with ones that only their owner may read. Nothing is replaced
+/// until all new files are on disk, so a full disk or an unwritable directory changes nothing.
+fn write_all(files: &[(PathBuf, String)]) -> Result<(), CertificatesError> {
+    // Each file takes a sync, and a member with automatic TLS renews all of them at each start.
+    const AT_A_TIME: usize = 16;
+
+    let mut staged = Vec::new();
+    for group in files.chunks(AT_A_TIME) {
+        thread::scope(|scope| {
+            let mut writers = Vec::new();
+            for (path, text) in group {
+                let write = move || stage(path, text).map_err(failed(path));
+                writers.push((thread::Builder::new().spawn_scoped(scope, write), write));
+            }
+            for (writer, write) in writers {
+                staged.push(match writer {
+                    Ok(writer) => writer.join().unwrap_or_else(|panic| resume_unwind(panic))?,
+                    Err(_) => write()?,
+                });
+            }
+            Ok::<_, CertificatesError>(())
+        })?;
+    }
+
+    for ((path, _), file) in files.iter().zip(staged) {
+        file.persist(path).map_err(|it| failed(path)(it.error))?;
+    }
+    for directory in BTreeSet::from_iter(files.iter().map(|(path, _)| path.with_file_name("."))) {
+        File::open(&directory).and_then(|it| it.sync_all()).map_err(failed(&directory))?;
+    }
+    Ok(())
+}
+
+/// Writes `text` to a temporary file beside `path`.
+fn stage(path: &Path, text: &str) -> io::Result<TempPath> {
+    if path.is_dir() {
+        return Err(ErrorKind::IsADirectory.into());
+    }
+    let directory = path.with_file_name("");
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+
+    let mut file = NamedTempFile::new_in(directory)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().sync_all()?;
+    Ok(file.into_temp_path())
 }
 
 #[test]

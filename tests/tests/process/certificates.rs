@@ -1,14 +1,15 @@
 //! Certificates over the years: they are made, end, get lost and are replaced, while processes run.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use synod::certificates::{AUTHORITY_KEY, make, make_for_user};
+use synod::certificates::{AUTHORITY_KEY, make, make_for_user, make_with_new_authority};
 use synod_client::{Client, Options, Protection};
 use synod_link::CA_FILE;
-use synod_link::inspect::names_and_expiry;
+use synod_link::inspect::{names_and_expiry, verify};
 use synod_protocol::message::ToClient;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 use synod_tests::{DEADLINE, Daemons, command, connect};
@@ -104,8 +105,82 @@ fn no_certificate_is_made_that_would_be_refused() {
     }
     assert!(!at("none").exists());
     make(&Cluster { name: "other".into(), ..daemons.cluster.clone() }, &at("shared"), days_ago(0)).unwrap();
-    let warns = || synod(&daemons, "admin certificates shared").1.contains("another cluster");
-    assert_eq!([warns(), warns()], [true, false]);
+    let before = contents(&at("shared"));
+    let (code, said) = synod(&daemons, "admin certificates shared");
+    assert!(code != 0 && said.contains("another cluster") && contents(&at("shared")) == before, "{said}");
+}
+
+/// The content of each file in a directory and its subdirectories.
+fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let of_entry = |path: PathBuf| {
+        if path.is_dir() { contents(&path) } else { [(path.clone(), fs::read(path).unwrap())].into() }
+    };
+    fs::read_dir(directory).unwrap().flat_map(|entry| of_entry(entry.unwrap().path())).collect()
+}
+
+#[test]
+fn a_ca_is_replaced_only_on_request() {
+    let mut daemons = Daemons::prepare("own-ca", (1, 1, 1), "");
+    daemons.encrypt();
+    let foreign_key = fs::read(daemons.folder.join("keys").join(AUTHORITY_KEY)).unwrap();
+    let is_trusted = |file: PathBuf, authorities: &str| {
+        verify(&fs::read_to_string(file).unwrap(), authorities, SystemTime::now()).is_ok()
+    };
+
+    // The CA is new, in its last year, or has expired.
+    for age in [0, 3_500, 4_000] {
+        for (name, lost, has_foreign_key) in [
+            ("host", &[AUTHORITY_KEY][..], false),
+            ("partial", &[AUTHORITY_KEY, CA_FILE, "client.pem"], false),
+            ("mixed", &[], true),
+            ("mixed-without-ca", &[CA_FILE], true),
+        ] {
+            let name = format!("{name}-{age}");
+            let keys = daemons.folder.join(&name);
+            make(&daemons.cluster, &keys, days_ago(age)).unwrap();
+            lost.iter().for_each(|file| fs::remove_file(keys.join(file)).unwrap());
+            if has_foreign_key {
+                fs::write(keys.join(AUTHORITY_KEY), &foreign_key).unwrap();
+            }
+
+            let before = contents(&keys);
+            let (code, said) = synod(&daemons, &format!("admin certificates {name}"));
+            assert!(code != 0 && said.contains("--new-ca"), "{name}: {said}");
+            make_for_user(&daemons.cluster, &keys, "app", days_ago(0)).unwrap_err();
+            assert!(contents(&keys) == before, "{name}");
+
+            assert_eq!(synod(&daemons, &format!("admin certificates {name} --new-ca")).0, 0, "{name}");
+            assert!(is_trusted(keys.join("a1.pem"), &fs::read_to_string(keys.join(CA_FILE)).unwrap()));
+        }
+
+        // With its own key, the CA is renewed.
+        let keys = daemons.folder.join(format!("intact-{age}"));
+        make(&daemons.cluster, &keys, days_ago(age)).unwrap();
+        let key = fs::read(keys.join(AUTHORITY_KEY)).unwrap();
+        make(&daemons.cluster, &keys, days_ago(0)).unwrap();
+        assert!(fs::read(keys.join(AUTHORITY_KEY)).unwrap() == key);
+
+        // A lost ca.pem is rebuilt, and the hosts' copies stay valid.
+        let on_hosts = fs::read_to_string(keys.join(CA_FILE)).unwrap();
+        fs::remove_file(keys.join(CA_FILE)).unwrap();
+        make(&daemons.cluster, &keys, days_ago(0)).unwrap();
+        assert!(keys.join(CA_FILE).exists() && is_trusted(keys.join("a1.pem"), &on_hosts));
+    }
+}
+
+#[test]
+fn a_run_that_cannot_write_one_file_changes_none() {
+    let mut daemons = Daemons::prepare("halfway", (1, 1, 1), "");
+    daemons.encrypt();
+    let keys = daemons.folder.join("keys");
+    fs::remove_file(keys.join("p1.pem")).unwrap();
+    fs::create_dir(keys.join("p1.pem")).unwrap();
+
+    let before = contents(&keys);
+    for line in ["admin certificates keys", "admin certificates keys --new-ca"] {
+        let (code, said) = synod(&daemons, line);
+        assert!(code != 0 && said.contains("p1.pem") && contents(&keys) == before, "{line}: {said}");
+    }
 }
 
 #[tokio::test]
@@ -140,8 +215,7 @@ async fn certificates_and_their_authority_are_replaced_while_clients_go_on() {
     }
     let steady = Steady::start(&daemons).await;
     // A new authority: processes believe both, until the older one is taken out of the file.
-    fs::remove_file(keys.join(AUTHORITY_KEY)).unwrap();
-    make(&daemons.cluster, &keys, SystemTime::now()).unwrap();
+    make_with_new_authority(&daemons.cluster, &keys, SystemTime::now()).unwrap();
     let both = fs::read_to_string(keys.join(CA_FILE)).unwrap();
     let end = "-----END CERTIFICATE-----\n";
     let (newer, older) = both.split_once(end).unwrap();

@@ -52,12 +52,14 @@ pub fn share_no_ca(one: &Path, other: &Path) -> bool {
     both.is_some_and(|(one, other)| !one.iter().any(|authority| other.contains(authority)))
 }
 
-/// Verifies the certificate in `text` as a process with the CA file `authorities` would.
+/// Verifies the certificate in `text` as a process would whose CA file contains `authorities`.
 ///
 /// # Errors
 /// The reason why the certificate would be refused at the time `at`.
-pub fn verify(text: &str, authorities: &Path, at: SystemTime) -> Result<(), String> {
-    let trust = Trust::read(authorities, &*crypto::provider()?).map_err(|error| error.why)?;
+pub fn verify(text: &str, authorities: &str, at: SystemTime) -> Result<(), String> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(authorities.as_bytes()).collect();
+    let trust = Trust::new(all.map_err(|error| error.to_string())?, &*crypto::provider()?);
+    let trust = trust.ok_or("the CA file contains no certificate")?;
     let own = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|error| error.to_string())?;
     let at = UnixTime::since_unix_epoch(at.duration_since(UNIX_EPOCH).unwrap_or_default());
     trust.verify(&own, &[], Side::Client, at).map_err(|error| describe(&error))

@@ -137,6 +137,10 @@ enum Step {
         /// Issue only a certificate for this user, whose roles `synod user give` assigns
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
+        /// Replace the certificate authority (CA) and its key. Hosts and clients refuse the new
+        /// certificates until they have the new ca.pem
+        #[arg(long, conflicts_with = "user")]
+        new_ca: bool,
     },
 }
 
@@ -375,7 +379,7 @@ impl Admin {
                 limit(invocation, total_bytes, value_bytes, output).await
             }
             Step::Change(change) => change.run(invocation).await,
-            Step::Certificates { directory, user: Some(user) } => {
+            Step::Certificates { directory, user: Some(user), .. } => {
                 let now = SystemTime::now();
                 // `make_for_user` checks that the running cluster trusts the CA in the output
                 // directory. For that, it needs the certificate directory that the cluster file
@@ -387,10 +391,19 @@ impl Admin {
                 eprintln!("created {own}; give it to the user, who passes it with --tls");
                 Ok(Exit::Ok)
             }
-            Step::Certificates { directory, user: None } => {
-                let is_new = !directory.join(AUTHORITY_KEY).exists();
-                let replaced = certificates::foreign_name(&invocation.cluster, &directory);
-                let files = certificates::make(&invocation.cluster, &directory, SystemTime::now())?;
+            Step::Certificates { directory, user: None, new_ca } => {
+                if let Some(name) = certificates::foreign_name(&invocation.cluster, &directory) {
+                    anyhow::bail!(
+                        "{} has the certificates of another cluster, such as {name:?}; nothing was changed\n\
+                         hint: use a separate directory for each cluster. To share a CA, copy ca.pem and \
+                         {AUTHORITY_KEY} into it",
+                        directory.display()
+                    );
+                }
+
+                let is_new = new_ca || !directory.join(AUTHORITY_KEY).exists();
+                let make = if new_ca { certificates::make_with_new_authority } else { certificates::make };
+                let files = make(&invocation.cluster, &directory, SystemTime::now())?;
 
                 let names: Vec<_> = files
                     .iter()
@@ -406,13 +419,6 @@ impl Admin {
                     );
                 }
 
-                if let Some(name) = replaced {
-                    eprintln!(
-                        "warning: these files replaced certificates of another cluster, such as \
-                         {name:?}. To issue those again, run this command with that cluster's file, and \
-                         use a separate directory for each cluster"
-                    );
-                }
                 if is_new {
                     eprintln!(
                         "created a new certificate authority (CA); if the cluster is already running, \
