@@ -1,8 +1,9 @@
 //! Implements etcd's `--log-outputs` and log rotation. Rotated files are named as in etcd:
 //! `etcd.log` becomes `etcd-TIME.log`, where `TIME` is the time of the rotation in UTC.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,8 +29,17 @@ pub(super) struct LogOutputs {
     rotation: Option<Rotation>,
 }
 
+/// Opens a log file and makes it private, because the log names keys and users. An existing file
+/// that only its owner and its group can access keeps its mode, so that a log collector can read it.
 fn open(path: &Path) -> io::Result<File> {
-    File::options().append(true).create(true).open(path)
+    let file = File::options().append(true).create(true).mode(0o600).open(path)?;
+
+    // A device or a link, such as /dev/stdout, isn't this member's to change.
+    if path.symlink_metadata().is_ok_and(|it| it.is_file() && it.mode() & 0o007 != 0) {
+        // This fails if the file belongs to another user, who has then chosen its mode.
+        let _ = file.set_permissions(Permissions::from_mode(0o600));
+    }
+    Ok(file)
 }
 
 impl LogOutputs {

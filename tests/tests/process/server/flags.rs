@@ -454,6 +454,20 @@ fn rotation(scene: &Scene) {
 }
 
 #[test]
+fn log_files_are_private_unless_they_are_shared_with_a_group() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let Some(scene) = Scene::new("flags-private-logs", &[]) else { return };
+    for (file, mode) in [("public", 0o644), ("shared", 0o640)] {
+        scene.write(file, "");
+        fs::set_permissions(scene.folder.join(file), fs::Permissions::from_mode(mode)).unwrap();
+    }
+    scene.start("--log-outputs stderr,new,public,shared").terminate();
+    let mode = |file| scene.folder.join(file).metadata().unwrap().permissions().mode() & 0o777;
+    assert_eq!(["new", "public", "shared"].map(mode), [0o600, 0o600, 0o640]);
+}
+
+#[test]
 fn a_quota_that_the_flags_will_replace_causes_a_warning() {
     let Some(scene) = Scene::new("flags-quota-warning", &[]) else { return };
     let warned = scene.both("--listen-peer-urls http://@1", "--quota-backend-bytes 2500000", |_| {
