@@ -296,6 +296,9 @@ fn overrides_of(
         if known.contains(name.as_ref()) || name == GATEWAY_THREADS_VARIABLE {
             continue;
         }
+        if [synod_link::ALLOW_ANONYMOUS_CLIENTS, synod_link::ALLOW_FOREIGN_CERTIFICATES].contains(&&*name) {
+            continue;
+        }
         let upper = !rest.contains(|letter: char| letter.is_ascii_lowercase());
         let is_key = [Settings::MEMORY_KEY, Settings::HEAL_KEY].contains(&key.as_str())
             || Settings::LOG_KEYS.contains(&key.as_str())

@@ -196,7 +196,8 @@ impl From<EtcdError> for Status {
             EtcdError::ForeignCertificate => denial(
                 Code::PermissionDenied,
                 "permission denied: the client certificate is neither this cluster's client.pem nor a \
-                 user's certificate (create one with `synod admin certificates --user`)",
+                 user's certificate (create one with `synod admin certificates --user`, or with the \
+                 Helm chart's tls.users)",
             ),
             EtcdError::Internal(what) => Status::internal(format!(
                 "internal error in the gateway: {what}. If this request was a write, it may have taken \

@@ -35,6 +35,9 @@ struct Flags {
     listen_metrics: Option<String>,
     #[command(flatten)]
     settings: Settings,
+    /// Validate the flags, the cluster file and the certificates, and exit
+    #[arg(long)]
+    check_config: bool,
     /// Stop when standard input ends, so that this process doesn't outlive its supervisor
     #[arg(long)]
     lifeline: bool,
@@ -121,6 +124,7 @@ fn tell_operator(line: &str) {
 }
 
 async fn run(flags: Flags) -> Result<()> {
+    ensure!(!flags.check_config || flags.command.is_none(), "--check-config can't be used with a subcommand");
     let (mut overrides, _unknown) =
         synod_daemon::tuning_overrides(&[], &Default::default(), std::env::vars_os())?;
     overrides.retain(|it| synod_protocol::cluster::Settings::LOG_KEYS.contains(&it.key.as_str()));
@@ -186,6 +190,10 @@ async fn run(flags: Flags) -> Result<()> {
         check_listen(&cluster, &listen)?;
     }
     check_gateway_credentials(&cluster)?;
+    if flags.check_config {
+        tracing::info!("the configuration is valid");
+        return Ok(());
+    }
 
     let mut ports = vec![ListenConfig::new(&cluster, &listen)];
     let mut failure = format!("cannot listen on {listen} (use --listen to choose another address)");

@@ -72,10 +72,10 @@ pub use stream::{Incoming, Outgoing};
 pub use survey::{last_call, last_call_for, other_clusters, warn_of_other_clusters};
 #[doc(hidden)]
 pub use tls::{
-    ANY_AUTHORITY_FILE, AdvertisedHosts, CertificateFault, ClientIdentity, EXPIRY_WARNING_DAYS,
-    ExternalCertificates, MissingHosts, advertised_host_warning, etcd_client_config,
-    gateway_certificate_fault, gateway_usage_defect, peer_certificate_fault, refusal_by_own_rules,
-    report_expiry, trust_warning, walk_der,
+    ALLOW_ANONYMOUS_CLIENTS, ALLOW_FOREIGN_CERTIFICATES, ANY_AUTHORITY_FILE, AdvertisedHosts,
+    CertificateFault, ClientIdentity, EXPIRY_WARNING_DAYS, ExternalCertificates, MissingHosts,
+    advertised_host_warning, etcd_client_config, gateway_certificate_fault, gateway_usage_defect,
+    peer_certificate_fault, refusal_by_own_rules, report_expiry, trust_warning, walk_der,
 };
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,

@@ -93,9 +93,22 @@ use trust::Trust;
 /// The name of the file with the trusted certificate authorities.
 pub const CA_FILE: &str = "ca.pem";
 
-/// If a TLS directory contains a file with this name, certificates from any CA are accepted. TLS
-/// then encrypts but doesn't authenticate, like etcd's `--peer-auto-tls`.
+/// If the members' TLS directory has a file with this name, certificates from any CA are accepted.
+/// TLS then encrypts but doesn't authenticate, like etcd's `--peer-auto-tls`.
 pub const ANY_AUTHORITY_FILE: &str = "any-authority";
+
+/// The environment variable that lets the directory `gateway_tls` lack a CA file, so that etcd
+/// clients need no certificate.
+pub const ALLOW_ANONYMOUS_CLIENTS: &str = "SYNOD_ALLOW_ANONYMOUS_CLIENTS";
+
+/// The environment variable that lets a gateway serve every certificate of the members' external
+/// CA, and not only those with this cluster's names.
+pub const ALLOW_FOREIGN_CERTIFICATES: &str = "SYNOD_ALLOW_FOREIGN_CERTIFICATES";
+
+/// Whether one of the variables above is on. Any other value keeps the check.
+fn is_allowed(variable: &str) -> bool {
+    std::env::var(variable).is_ok_and(|value| value == "1" || value == "true")
+}
 
 /// The holder of the certificate that gateways present to etcd's clients.
 pub const GATEWAY: &str = "gateway";
@@ -371,7 +384,8 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     let all_algorithms = crypto::provider().map_err(|why| refuse(file, why))?;
     let provider = crypto::fastest_of(&all_algorithms);
     let trust = authority.map(|authority| Trust::read(authority, &provider)).transpose()?;
-    let trust = trust.map(|trust| trust.accepting_any(file.with_file_name(ANY_AUTHORITY_FILE).exists()));
+    let accepts_any = name.is_some() && file.with_file_name(ANY_AUTHORITY_FILE).exists();
+    let trust = trust.map(|trust| trust.accepting_any(accepts_any));
 
     let chain = certificates(file)?;
     let key = PrivateKeyDer::from_pem_slice(

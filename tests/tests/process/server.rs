@@ -8,6 +8,7 @@ mod chains;
 mod check_config;
 mod containers;
 mod flags;
+mod gateway_tls;
 mod http;
 mod incidents;
 mod lost_host;

@@ -3,13 +3,22 @@
 //! A certificate can identify a Synod user by a special DNS name. Such a name counts only if
 //! Synod's own CA issued the certificate. Another CA may sign any DNS name without intending it to
 //! identify a user.
+//!
+//! The members' CA may also sign for other clusters and applications, as a shared issuer of
+//! cert-manager does. So a certificate from that CA counts only if it has one of this cluster's
+//! names.
 
 use rustls::pki_types::{CertificateDer, UnixTime};
+use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::rights::Actor;
 use synod_protocol::{ClientId, Cluster};
 
 use super::der::Parts;
-use super::{GATEWAY, certificates, certified_name, common_name, credentials, has_name, holder, user};
+use super::restrictions::{host_of, nodes_named};
+use super::{
+    ALLOW_FOREIGN_CERTIFICATES, GATEWAY, certificates, certified_name, common_name, credentials, dns_names,
+    has_name, holder, is_allowed, user,
+};
 
 /// The identity that a client has proved in a gateway's TLS handshake.
 #[doc(hidden)]
@@ -24,28 +33,40 @@ pub enum ClientIdentity {
     /// The client's certificate is from the separate CA for etcd clients (the setting
     /// `gateway_tls`), and has this common name.
     Subject(Option<String>),
-    /// The cluster's CA signed the client's certificate, but the certificate is for a Synod process
-    /// or for another cluster.
+    /// The cluster's CA signed the client's certificate, but the certificate is for a Synod process,
+    /// another cluster or another application.
     Foreign,
 }
 
 impl ClientIdentity {
     /// The identity of a client with this chain, on an encrypted connection.
     pub(crate) fn of(chain: &[CertificateDer<'_>], cluster: &Cluster) -> ClientIdentity {
-        let certificate = chain.first();
-        if let Some(user) = certificate.and_then(|certificate| user(certificate, &cluster.name))
-            && is_of_own_authority(chain, cluster)
+        let Some(certificate) = chain.first() else {
+            let has_own_directory = cluster.gateway_tls.is_some();
+            return if has_own_directory { ClientIdentity::NoCertificate } else { ClientIdentity::Foreign };
+        };
+
+        let is_from_shared_ca = is_of_shared_authority(chain, cluster);
+        if is_from_shared_ca && is_for_other_namespace(certificate, cluster) {
+            return ClientIdentity::Foreign;
+        }
+        if let Some(user) = user(certificate, &cluster.name)
+            && (is_from_shared_ca || is_of_own_authority(chain, cluster))
         {
             return ClientIdentity::User(user);
         }
 
-        let operator = certified_name(&holder(ClientId(0).into()), &cluster.name);
-        match (certificate, &cluster.gateway_tls) {
-            (None, Some(_)) => ClientIdentity::NoCertificate,
-            (Some(certificate), Some(_)) => ClientIdentity::Subject(common_name(certificate)),
-            (Some(certificate), None) if has_name(certificate, &operator) => ClientIdentity::Operator,
-            (_, None) => ClientIdentity::Foreign,
+        let operator = ClientId(0).into();
+        let is_operator = has_name(certificate, &certified_name(&holder(operator), &cluster.name));
+        if cluster.gateway_tls.is_none() {
+            return if is_operator { ClientIdentity::Operator } else { ClientIdentity::Foreign };
         }
+
+        // A certificate that names a member's host has full access at the members' ports anyway.
+        if is_from_shared_ca && !is_operator && nodes_named(certificate, cluster, operator).is_empty() {
+            return ClientIdentity::Foreign;
+        }
+        ClientIdentity::Subject(common_name(certificate))
     }
 
     /// The identity under which the client's permissions are checked, if the certificate names a
@@ -58,6 +79,25 @@ impl ClientIdentity {
             ClientIdentity::Foreign => Some(Actor::User(String::new())),
         }
     }
+}
+
+/// Whether a verified chain comes from the members' external CA, which may sign for others too. In
+/// etcd mode, etcd's flags decide whom that CA admits.
+fn is_of_shared_authority(chain: &[CertificateDer<'_>], cluster: &Cluster) -> bool {
+    if cluster.name == LIKE_ETCD || is_allowed(ALLOW_FOREIGN_CERTIFICATES) {
+        return false;
+    }
+    let Ok(Some(own)) = credentials(cluster, &holder(ClientId(0).into())) else { return false };
+    own.is_external() && own.verify_peer(chain, None, UnixTime::now()).is_ok()
+}
+
+/// Whether the Helm chart requested this certificate for a user in another Kubernetes namespace,
+/// whose cluster may have the same name. Such a certificate also has the name `user-of.DOMAIN`,
+/// where `DOMAIN` is that of its cluster's pods.
+fn is_for_other_namespace(certificate: &CertificateDer<'_>, cluster: &Cluster) -> bool {
+    let pod = cluster.nodes().map(|(_, address)| host_of(address)).find(|host| host.ends_with(".svc"));
+    let Some((_, own)) = pod.and_then(|host| host.split_once('.')) else { return false };
+    dns_names(certificate).iter().filter_map(|name| name.strip_prefix("user-of.")).any(|domain| domain != own)
 }
 
 /// Whether a verified chain comes from a CA that Synod created. That is so in any of these cases:
@@ -101,6 +141,18 @@ mod tests {
         .unwrap();
         cluster.gateway_tls = is_etcds.then(Default::default);
         ClientIdentity::of(&[certificate.der().clone()], &cluster).actor()
+    }
+
+    #[test]
+    fn a_users_certificate_is_bound_to_the_namespace_that_it_names() {
+        let members = synod_protocol::cluster::tables((1, 1, 1), |_| "db-1.db-members.prod.svc:1".into());
+        let cluster = Cluster::parse(&format!("name = 'db'\n{members}"), &[]).unwrap();
+        let is_foreign = |name: &str| {
+            let names = ["app.client.db.synod.internal", name].map(String::from);
+            is_for_other_namespace(rcgen::generate_simple_self_signed(names).unwrap().cert.der(), &cluster)
+        };
+        let names = ["user-of.db-members.staging.svc", "user-of.db-members.prod.svc", "app.staging.svc"];
+        assert_eq!(names.map(is_foreign), [true, false, false]);
     }
 
     #[test]

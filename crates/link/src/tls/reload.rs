@@ -25,8 +25,8 @@ use tracing::{Span, info, warn};
 
 use super::fields::Fields;
 use super::{
-    CA_FILE, CertificateFault, Credentials, CredentialsError, ExternalCertificates, Source, holder, load,
-    trust_copy,
+    ALLOW_ANONYMOUS_CLIENTS, CA_FILE, CertificateFault, Credentials, CredentialsError, ExternalCertificates,
+    Source, holder, is_allowed, load, trust_copy,
 };
 use crate::socket::WriteHalf;
 
@@ -103,17 +103,37 @@ impl Source {
             .map_err(CredentialsError::external);
         }
 
-        // If a gateway's own TLS directory has no CA file, its clients need no certificate. But
-        // once this process has loaded a CA file from there, verification stays on even if the file
-        // disappears. The file may be in the middle of being replaced.
         let authority = self.file.with_file_name(CA_FILE);
-        let was_anonymous = self.name.is_none()
-            && known.is_none_or(|known| !known.credentials.verifier.client_auth_mandatory());
-        let is_anonymous = was_anonymous && matches!(authority.try_exists(), Ok(false));
-        let authority = (!is_anonymous).then_some(&*authority);
+        let Some(name) = &self.name else {
+            return self.reload_for_etcd_clients(known, &authority).map_err(CredentialsError::external);
+        };
+        let files = [&*self.file, &*authority].into_iter();
+        load_if_changed(known, files, || load(&self.file, Some(&authority), Some(name)))
+    }
 
+    /// Reloads the directory `gateway_tls`, which may lack its CA file only if the operator allows
+    /// that. A process that has loaded a CA keeps it in any case, because the file may be in the
+    /// middle of being replaced.
+    fn reload_for_etcd_clients(
+        &self,
+        known: Option<&Loaded>,
+        authority: &Path,
+    ) -> Result<Option<Loaded>, CredentialsError> {
+        // A dangling link shows that a CA is intended, so it doesn't count as absent.
+        let is_absent = authority.symlink_metadata().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+        if is_absent && self.file.exists() && !is_allowed(ALLOW_ANONYMOUS_CLIENTS) {
+            let why = format!(
+                "the file is missing, so the gateway can't verify its clients: save the CA of their \
+                 certificates under this name, or set {ALLOW_ANONYMOUS_CLIENTS}=1 to admit clients \
+                 without a certificate"
+            );
+            return Err(CredentialsError::new(authority, why));
+        }
+
+        let had_authority = known.is_some_and(|known| known.credentials.verifies_callers());
+        let authority = (had_authority || !is_absent).then_some(authority);
         let files = [&*self.file].into_iter().chain(authority);
-        load_if_changed(known, files, || load(&self.file, authority, self.name.as_deref()))
+        load_if_changed(known, files, || load(&self.file, authority, None))
     }
 
     fn directory(&self) -> PathBuf {
