@@ -106,8 +106,8 @@ pub enum CertificatesError {
 
 /// Issues a certificate for every process in the cluster file, one for clients, and one for
 /// gateways. It also renews the directory's other certificates: those of users and of members added
-/// later. The gateways' certificate keeps all its hosts. All are valid from a day before `now`. In a
-/// directory without certificates, it creates the authority. Returns the paths of the files.
+/// later. The gateways' certificate keeps all its hosts. All are valid from a day before `now`. In
+/// a directory without certificates, it creates the authority. Returns the paths of the files.
 ///
 /// # Errors
 /// If the directory has certificates but not their authority, a file can't be written, or the
@@ -392,7 +392,8 @@ impl Authority {
         };
         let text = issue(now)?;
         let mut verdict = inspect::verify(&text, &self.trusted, now);
-        // A backdated certificate may be older than its authority, which must be valid when it is used.
+        // A backdated certificate may be older than its authority, which must be valid when it is
+        // used.
         let present = SystemTime::now();
         if verdict.is_err() && now < present {
             verdict = inspect::verify(&issue(present)?, &self.trusted, present);

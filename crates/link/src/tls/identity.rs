@@ -33,8 +33,8 @@ pub enum ClientIdentity {
     /// The client's certificate is from the separate CA for etcd clients (the setting
     /// `gateway_tls`), and has this common name.
     Subject(Option<String>),
-    /// The cluster's CA signed the client's certificate, but the certificate is for a Synod process,
-    /// another cluster or another application.
+    /// The cluster's CA signed the client's certificate, but the certificate is for a Synod
+    /// process, another cluster or another application.
     Foreign,
 }
 

@@ -30,7 +30,7 @@ pub(super) struct LogOutputs {
 }
 
 /// Opens a log file and makes it private, because the log names keys and users. An existing file
-/// that only its owner and its group can access keeps its mode, so that a log collector can read it.
+/// that only its owner and its group can access keeps its mode, for a log collector.
 fn open(path: &Path) -> io::Result<File> {
     let file = File::options().append(true).create(true).mode(0o600).open(path)?;
 
