@@ -18,6 +18,8 @@ target=${CARGO_TARGET_DIR:-$root/target}
 work=$target/etcd-clients
 # etcd3 comes with code that newer versions of protobuf take only so.
 export ETCDCTL_API=3 PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python
+# The suites enable authentication in clusters without TLS.
+export SYNOD_ALLOW_OPEN_PORT=1
 
 fail() {
     echo "etcd-clients.sh: $*" >&2

@@ -87,13 +87,14 @@ pub fn command(name: &str) -> Command {
 }
 
 /// Removes the variables that control these tests from a command's environment. A planted bug stays
-/// on, and the program gets the caps of this thread.
+/// on, and the program gets the caps of this thread. It may enable authentication without TLS.
 pub fn isolate(mut command: Command) -> Command {
     for (variable, _) in std::env::vars_os() {
         if variable.to_string_lossy().starts_with("SYNOD_") && variable != "SYNOD_MUTANT" {
             command.env_remove(variable);
         }
     }
+    command.env(synod_protocol::cluster::OpenPort::VARIABLE, "1");
     command.envs(SmallCaps::current().map(|small| (metamorphic::SEED_VARIABLE, small.seed.to_string())));
     command
 }

@@ -110,6 +110,9 @@ impl Client {
     /// Enables or disables authentication for the clients of gateways. It can be enabled only once
     /// the user `root` has the role `root`, since otherwise no user could administer the cluster.
     ///
+    /// Without TLS, the members' own ports still admit everybody. Unlike `synod user login on`,
+    /// this method doesn't [check](synod_protocol::cluster::OpenPort::check) for that.
+    ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
     /// use synod_client::Password;

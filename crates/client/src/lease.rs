@@ -192,7 +192,8 @@ impl Client {
         renew_leases(self.driver(), leases).await
     }
 
-    /// Lists all leases that haven't ended, in the order of their ids.
+    /// Lists all leases that haven't ended, in the order of their ids. A user needs permission to
+    /// read all keys that are attached to leases.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {

@@ -293,7 +293,10 @@ fn overrides_of(
         let name = name.to_string_lossy();
         let Some(rest) = name.strip_prefix("SYNOD_") else { continue };
         let key = rest.to_ascii_lowercase();
-        if known.contains(name.as_ref()) || name == GATEWAY_THREADS_VARIABLE {
+        if known.contains(name.as_ref())
+            || name == GATEWAY_THREADS_VARIABLE
+            || name == synod_protocol::cluster::OpenPort::VARIABLE
+        {
             continue;
         }
         if [synod_link::ALLOW_ANONYMOUS_CLIENTS, synod_link::ALLOW_FOREIGN_CERTIFICATES].contains(&&*name) {

@@ -5,6 +5,7 @@
 
 use synod_client::rights::{Access, Rights, RightsChange, Secret};
 use synod_client::{CallError, Client, Consistency, Failure, Refusal};
+use synod_protocol::cluster::OpenPort;
 use synod_protocol::command::Operation;
 use synod_protocol::wire;
 use tonic::{Code, Status};
@@ -47,6 +48,19 @@ impl CallContext {
         &self,
         api::AuthEnableRequest {}: api::AuthEnableRequest,
     ) -> Result<api::AuthEnableResponse, EtcdError> {
+        // Enabling it again changes nothing, and the setup scripts of running clusters do that.
+        let allowed = std::env::var_os(OpenPort::VARIABLE);
+        if let Err(refusal) = OpenPort::check(self.admin_client.cluster(), allowed.as_deref())
+            && !self.admin_client.rights_of("", Consistency::Linearizable).await?.login
+        {
+            let text = format!(
+                "{refusal}; set `tls` in the cluster file, or accept that risk by starting this server or \
+                 gateway with {}=1",
+                OpenPort::VARIABLE
+            );
+            return Err(EtcdError::new(Code::FailedPrecondition, &text));
+        }
+
         Ok(api::AuthEnableResponse { header: self.change_rights(Client::login_switch(true)).await? })
     }
 

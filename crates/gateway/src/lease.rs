@@ -134,7 +134,8 @@ impl CallContext {
             checked => checked.map(|()| true)?,
         };
 
-        // etcd asks for the right to read all attached keys. Only root is told how many there are.
+        // As in etcd, the caller must be allowed to read all attached keys. The learner checks that
+        // for a user. A caller who isn't a user may read no key.
         let _job = self.limiter.begin_job().await;
         let leases = if is_user { &self.client } else { &self.admin_client }.leases().await?;
         if !is_user && leases.iter().any(|info| info.keys > 0) {

@@ -16,6 +16,7 @@ mod formation;
 mod lineage;
 mod misfits;
 mod pipeline;
+mod retired_names;
 mod value_limit;
 
 use std::fs::File;
@@ -369,6 +370,7 @@ pub async fn load_reporting(
     if rights != Rights::default() {
         let rights = without_tokens(rights);
         progress.retry(|| client.change_rights(RightsChange::Restore(rights.clone()))).await?;
+        retired_names::restore(client, &rights.retired, &mut progress).await?;
     }
     for some in etcd_passwords.chunks(PASSWORDS_PER_CALL) {
         let command = AdminCommand::KeepEtcdPasswords(some.into());

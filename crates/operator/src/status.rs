@@ -11,6 +11,7 @@ mod gateways;
 mod health;
 pub(crate) mod hosts;
 mod member_list;
+mod open_port;
 mod problem;
 mod redial;
 mod scrubs;

@@ -9,6 +9,7 @@
 mod delay;
 mod file;
 mod nodes;
+mod open_port;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use crate::quorum::{QuorumError, QuorumSystem};
 use crate::transport::timeouts::{RoundTrips, Timeouts};
 use crate::tuning::{RETIRED, Tuning};
 use crate::version::ClusterVersion;
+pub use open_port::OpenPort;
 
 pub use crate::compat::in_cluster::*;
 pub use crate::limits::Limits;

@@ -7,6 +7,7 @@
 //! certificates. Gateways verify passwords, and the store makes the permission checks.
 
 mod etcd_password;
+mod retired_names;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,8 +16,10 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::compat::in_rights::*;
 use crate::keys::KeyRange;
+use crate::version::ClusterVersion;
 #[doc(hidden)]
 pub use etcd_password::EtcdPassword;
+pub use retired_names::RetiredNames;
 
 /// The name of the superuser, who must exist before logins can be required, and of the role that
 /// may do everything.
@@ -134,6 +137,10 @@ pub struct Rights {
     pub users: BTreeMap<String, User>,
     /// The roles, by name.
     pub roles: BTreeMap<String, Grants>,
+    /// The names that no certificate may use. They aren't part of this type's encoding, which all
+    /// releases share. Snapshots store them separately, and clients don't receive them.
+    #[serde(skip)]
+    pub retired: RetiredNames,
 }
 
 /// A change of users or roles.
@@ -206,8 +213,36 @@ pub enum RightsChange {
     },
     /// Disables authentication.
     RequireNoLogin,
-    /// Replaces all users and roles with those of a backup.
+    /// Replaces all users and roles with those of a backup. Retired names stay retired.
     Restore(Rights),
+    /// Removes a user, and [retires](RetiredNames) its name. From cluster version 7 on, the cluster
+    /// applies and archives this change in place of `RemoveUser`.
+    RetireUser {
+        /// The user.
+        user: String,
+    },
+    /// Retires the names that were retired in a backup.
+    RetireNames {
+        /// The names, oldest first.
+        users: Vec<String>,
+    },
+    /// Lets certificates use a retired name again, including those of the removed user.
+    ReuseName {
+        /// The name.
+        user: String,
+    },
+}
+
+impl RightsChange {
+    /// The first cluster version that has this change.
+    pub fn since(&self) -> ClusterVersion {
+        match self {
+            RightsChange::RetireUser { .. }
+            | RightsChange::RetireNames { .. }
+            | RightsChange::ReuseName { .. } => ClusterVersion::V7,
+            _ => ClusterVersion::V1,
+        }
+    }
 }
 
 /// Why a [`RightsChange`] is refused.
@@ -326,7 +361,15 @@ impl Rights {
                 self.seal.get_or_insert(seal);
             }
             RightsChange::RequireNoLogin => self.login = false,
-            RightsChange::Restore(rights) => *self = rights,
+            RightsChange::Restore(rights) => {
+                *self = Rights { retired: std::mem::take(&mut self.retired), ..rights };
+            }
+            RightsChange::RetireUser { user } => {
+                self.apply(RightsChange::RemoveUser { user: user.clone() })?;
+                self.retired.extend([user]);
+            }
+            RightsChange::RetireNames { users } => self.retired.extend(users),
+            RightsChange::ReuseName { user } => self.retired.remove(&user),
         }
         self.changes = self.changes.max(count);
         Ok(())
@@ -366,6 +409,7 @@ impl Rights {
             seal: None,
             users: users.collect(),
             roles: roles.map(|(role, grants)| (role.clone(), grants.clone())).collect(),
+            retired: RetiredNames::default(),
             ..*self
         }
     }

@@ -37,8 +37,10 @@ impl ClusterVersion {
     pub const V5: ClusterVersion = ClusterVersion(5);
     /// The version of release 0.1.4.
     pub const V6: ClusterVersion = ClusterVersion(6);
+    /// The version of release 0.2.0.
+    pub const V7: ClusterVersion = ClusterVersion(7);
     /// The newest version that this release supports. By default, a new cluster begins with it.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V6;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V7;
 
     /// The version with this number, which may be newer than [`ClusterVersion::NEWEST`].
     pub fn new(number: u32) -> Option<ClusterVersion> {
@@ -59,7 +61,8 @@ impl ClusterVersion {
             (3, _) => 15,
             (4, _) => 16,
             (5, _) => 17,
-            (6.., _) => 18,
+            (6, _) => 18,
+            (7.., _) => 20,
         }
     }
 
@@ -95,6 +98,11 @@ impl ClusterVersion {
                 "refusal of release 0.1.3",
                 "session ids that a reverted cluster doesn't repeat",
                 "raising the value size limit",
+            ],
+            7 => &[
+                "refusal of release 0.1.6",
+                "a removed user's certificates stay invalid",
+                "only root compacts, also through older clients",
             ],
             _ => &[],
         }
@@ -149,8 +157,14 @@ impl BatchVersion {
     /// * A session's id depends on the time of the batch that opens it.
     /// * The limit on the size of a value can be raised.
     pub const V6: BatchVersion = BatchVersion(5);
+    /// Cluster version 7:
+    ///
+    /// * Acceptors, proposers and learners of releases up to 0.1.6 are refused.
+    /// * Removing a user [retires](crate::rights::RetiredNames) its name.
+    /// * A compaction requires the role `root`.
+    pub const V7: BatchVersion = BatchVersion(6);
     /// The newest cluster version that this release supports.
-    pub const NEWEST: BatchVersion = BatchVersion::V6;
+    pub const NEWEST: BatchVersion = BatchVersion::V7;
 }
 
 impl From<BatchVersion> for ClusterVersion {
@@ -181,14 +195,14 @@ mod tests {
             (ClusterVersion::V4, 16),
             (ClusterVersion::V5, 17),
             (ClusterVersion::V6, 18),
+            (ClusterVersion::V7, 20),
         ];
         for (version, protocol) in first_protocols {
             assert_eq!(daemons.map(|daemon| version.min_protocol(daemon)), [protocol; 3], "{version}");
             assert_eq!(version.min_protocol(ClientId(1).into()), SUPPORTED_VERSIONS.oldest);
             assert!(!version.adds().is_empty(), "`synod status` would offer no upgrade to {version}");
         }
-        // The newest protocol has no cluster version of its own, since it changes no command.
-        assert_eq!(first_protocols.last(), Some(&(ClusterVersion::NEWEST, SUPPORTED_VERSIONS.newest - 1)));
+        assert_eq!(first_protocols.last(), Some(&(ClusterVersion::NEWEST, SUPPORTED_VERSIONS.newest)));
         assert_eq!(ClusterVersion::from(BatchVersion::NEWEST), ClusterVersion::NEWEST);
     }
 }

@@ -36,6 +36,8 @@ pub enum Permission<'a> {
     Keys(KeyRange<&'a [u8]>, Access),
     /// All keys of a lease.
     Attached(LeaseId, Access),
+    /// All keys that are attached to any lease.
+    AllAttached(Access),
     /// Write access to at least one key.
     AnyWrite,
     /// Every known user has this permission, even a user without roles.
@@ -56,8 +58,10 @@ pub(crate) fn required_permissions<'a>(
         Operation::Txn { body } => txn_permissions(body, version),
         Operation::Grant { .. } | Operation::Renew { .. } => vec![Permission::User],
         Operation::Revoke { lease } => vec![Permission::User, Permission::Attached(lease, Access::Write)],
-        Operation::Compact { .. } => vec![Permission::AnyWrite],
-        Operation::Restore { .. }
+        // At these versions, only gateways and clients require `root`, before they propose.
+        Operation::Compact { .. } if version < BatchVersion::V7 => vec![Permission::AnyWrite],
+        Operation::Compact { .. }
+        | Operation::Restore { .. }
         | Operation::RestoreEnd { .. }
         | Operation::RestoreLease { .. }
         | Operation::RestoreAttached { .. }
@@ -119,9 +123,10 @@ pub fn permission_for_query<'a>(want: QueryKind, keys: &'a KeyRange) -> Option<P
         QueryKind::Attached(lease) => Some(Permission::Attached(lease, Access::Read)),
         // Any user may ask, because the reply shows only that user and that user's roles.
         QueryKind::Rights => Some(Permission::User),
-        // Any client may list the leases. The reply reveals nothing about keys to a user, because
-        // the learner omits the number of keys of each lease.
-        QueryKind::Leases => None,
+        // As in etcd, any client may look up a lease whose id it knows. The reply reveals nothing
+        // about keys to a user, because the learner omits the number of the lease's keys.
+        QueryKind::Leases if keys.single().is_some() => None,
+        QueryKind::Leases => Some(Permission::AllAttached(Access::Read)),
         // A transaction's results go only to the user who owns its session, so no further
         // permission is needed.
         QueryKind::Steps => None,
@@ -185,6 +190,11 @@ impl Authorizer {
         let stored = self.rights.users.values().filter_map(|user| user.password.as_ref());
         let used = BTreeSet::from_iter(stored.map(EtcdPassword::id_of));
         self.etcd_passwords.retain(|id, _| used.contains(id));
+    }
+
+    /// Adds a retired name from a snapshot.
+    pub(crate) fn add_retired_name(&mut self, name: String) {
+        self.rights.retired.extend([name]);
     }
 
     /// The storage quota and its usage, if a quota is set.
@@ -269,6 +279,7 @@ impl Authorizer {
                 }
                 user.ok_or(Refusal::Denied)?
             }
+            Actor::User(user) if self.rights.retired.contains(user) => return Err(Refusal::Denied),
             Actor::User(user) => users.get(user).ok_or(Refusal::Denied)?,
         };
 
@@ -283,7 +294,12 @@ impl Authorizer {
         match permission {
             Permission::Key(key, access) => self.permitted_until(user, key, access).is_some(),
             Permission::Keys(keys, access) => self.permits_range(user, keys, access),
-            Permission::Attached(lease, access) => self.permits_attached(user, lease, access, leases),
+            Permission::Attached(lease, access) => {
+                self.permits_each(user, access, |from| leases.keys_of(lease, from).next())
+            }
+            Permission::AllAttached(access) => {
+                self.permits_each(user, access, |from| leases.first_key(&from))
+            }
             Permission::AnyWrite => {
                 self.intervals_of(user, Access::Write).any(|intervals| !intervals.is_empty())
             }
@@ -340,12 +356,18 @@ impl Authorizer {
         }
     }
 
-    /// Whether the user has this access to every key of the lease. Each step skips a whole
-    /// permitted interval, so the keys aren't checked one by one.
-    fn permits_attached(&self, user: &User, lease: LeaseId, access: Access, leases: &Leases) -> bool {
+    /// Whether the user has this access to every key of a set. `first_from` returns the set's first
+    /// key from a given key on. Each step skips a whole permitted interval, so the keys aren't
+    /// checked one by one.
+    fn permits_each<'a>(
+        &self,
+        user: &User,
+        access: Access,
+        first_from: impl Fn(Bytes) -> Option<&'a Bytes>,
+    ) -> bool {
         let mut from = Bytes::new();
         loop {
-            let Some(key) = leases.keys_of(lease, from).next() else { return true };
+            let Some(key) = first_from(from) else { return true };
             match self.permitted_until(user, key, access) {
                 None => return false,
                 Some(None) => return true,

@@ -255,6 +255,11 @@ impl Leases {
         self.granted.range::<_, LeaseId>((first, Bound::Unbounded)).map(|(id, lease)| (*id, *lease))
     }
 
+    /// The first key from `from` on that is attached to any lease.
+    pub(crate) fn first_key(&self, from: &[u8]) -> Option<&Bytes> {
+        self.by_key.range::<_, [u8]>((Bound::Included(from), Bound::Unbounded)).next().map(|(key, _)| key)
+    }
+
     /// The attached keys after this one, in order, each with its lease.
     pub(crate) fn keys_after(&self, after: Option<&[u8]>) -> impl Iterator<Item = (&Bytes, LeaseId)> + '_ {
         let first = after.map_or(Bound::Unbounded, Bound::Excluded);

@@ -336,6 +336,7 @@ impl<T: Snapshot> StateSnapshot<T> {
                         self.parts.apply_state,
                         self.origin,
                         self.parts.authorizer.etcd_passwords(),
+                        &self.parts.authorizer.rights().retired,
                     );
                     Section::Leases(None)
                 }

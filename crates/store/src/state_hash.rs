@@ -135,6 +135,10 @@ impl SlotHasher {
     /// Hashes all users and roles, after a change.
     pub(crate) fn rights(&mut self, rights: &Rights) {
         self.parts([&[kind::RIGHTS], &wire::hash_of(rights).to_le_bytes()]);
+        if !rights.retired.is_empty() {
+            let retired = wire::hash_of(&Vec::from_iter(rights.retired.iter()));
+            self.parts([&[kind::RIGHTS], &retired.to_le_bytes()]);
+        }
     }
 
     /// Hashes that the usage of the storage quota has changed by `delta_bytes`. A decrease is

@@ -2,13 +2,15 @@
 
 use std::io::{IsTerminal, stdin};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 use synod_client::rights::{Access, Rights, RightsChange, Secret};
-use synod_client::{Client, KeyRange, Password};
+use synod_client::{CallError, Client, Failure, KeyRange, Password, Refusal};
 use synod_console::eprintln;
 use synod_operator::text;
+use synod_protocol::advice::LIKE_ETCD;
+use synod_protocol::cluster::{OpenPort, Protection};
 use synod_protocol::command::AdminCommand;
 use synod_protocol::rights::EtcdPassword;
 
@@ -36,8 +38,12 @@ pub(crate) enum User {
         /// input
         #[arg(long)]
         password: bool,
+        /// Let certificates use the name of a removed user. The removed user's certificates become
+        /// valid again too
+        #[arg(long)]
+        reuse_name: bool,
     },
-    /// Remove a user
+    /// Remove a user. Its certificates stay invalid, even if the name is added again
     Remove { user: String },
     /// Ask for a new password, or read it from standard input. This ends logins made with the old
     /// one
@@ -50,6 +56,9 @@ pub(crate) enum User {
     ///
     /// While this is off, every client that a gateway admits without a user's certificate has all
     /// permissions. First add the user `root` with a password, and give it the role `root`.
+    ///
+    /// Without TLS, the members' own ports still admit everybody, so `on` is refused unless
+    /// SYNOD_ALLOW_OPEN_PORT=1 is set.
     Login { required: Switch },
 }
 
@@ -113,28 +122,121 @@ impl User {
                 }
                 return Ok(Exit::Ok);
             }
-            User::Add { user, password: false } => RightsChange::AddUser { user, password: None },
-            User::Add { user, password: true } => {
-                return set_password(invocation, user, |user, password| RightsChange::AddUser {
-                    user,
-                    password,
-                })
-                .await;
+            User::Add { user, password, reuse_name } => {
+                return NewUser { user, password, reuse_name }.add(invocation).await;
             }
-            User::Remove { user } => RightsChange::RemoveUser { user },
+            User::Remove { user } => return remove_user(invocation, user).await,
             User::Password { user } => {
-                return set_password(invocation, user, |user, password| RightsChange::SetPassword {
-                    user,
-                    password,
-                })
-                .await;
+                set_password(invocation, user, |user, password| RightsChange::SetPassword { user, password })
+                    .await?;
+                eprintln!("done");
+                return Ok(Exit::Ok);
             }
             User::Give { user, role } => RightsChange::Give { user, role },
             User::Take { user, role } => RightsChange::Take { user, role },
-            User::Login { required } => Client::login_switch(matches!(required, Switch::On)),
+            User::Login { required: Switch::Off } => Client::login_switch(false),
+            User::Login { required: Switch::On } => {
+                let allowed = std::env::var_os(OpenPort::VARIABLE);
+                if let Err(refusal) = OpenPort::check(&invocation.cluster, allowed.as_deref())
+                    && !rights(invocation).await?.login
+                {
+                    bail!(
+                        "{refusal}\nhint: set `tls` in the cluster file, or accept that risk by running this \
+                         command with {}=1",
+                        OpenPort::VARIABLE
+                    );
+                }
+                Client::login_switch(true)
+            }
         };
         submit(invocation, change).await
     }
+}
+
+/// What the cluster knows about earlier users with a certain name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Name {
+    Free,
+    /// A user with this name was removed, so the cluster refuses certificates for the name.
+    Retired,
+    /// The cluster version is below 7, so the cluster doesn't record removed users.
+    Unrecorded,
+}
+
+impl Name {
+    async fn of(invocation: &Invocation, user: &str) -> Result<Name, CallError> {
+        match invocation.client().administer_for_number(&AdminCommand::IsRetired(user.into())).await {
+            Ok(found) if found.value == 0 => Ok(Name::Free),
+            Ok(_) => Ok(Name::Retired),
+            Err(CallError::Failed(Failure::Refused(Refusal::Unsound))) => Ok(Name::Unrecorded),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Whether the cluster's users can have certificates from `synod admin certificates`.
+fn has_user_certificates(invocation: &Invocation) -> bool {
+    matches!(invocation.cluster.protection, Protection::Tls(_)) && invocation.cluster.name != LIKE_ETCD
+}
+
+/// The arguments of `synod user add`.
+struct NewUser {
+    user: String,
+    password: bool,
+    reuse_name: bool,
+}
+
+impl NewUser {
+    /// Adds the user. The cluster itself refuses the certificates of a retired name, so the check
+    /// here only keeps the operator from adding a user who can't connect.
+    async fn add(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        let NewUser { user, password, reuse_name } = self;
+        let is_retired = (reuse_name || has_user_certificates(invocation))
+            && Name::of(invocation, &user).await? == Name::Retired;
+        ensure!(
+            !is_retired || password || reuse_name,
+            "a user named {user:?} was removed earlier, and the cluster can't tell a new certificate from that \
+             user's old ones; nothing was done\n\
+             hint: choose another name, or pass --password for a user without a certificate. If none of the \
+             old certificates has leaked, pass --reuse-name, which makes them valid again"
+        );
+
+        // A retired name may already belong to a new user, for example one that etcdctl has added.
+        let client = invocation.client();
+        if password {
+            set_password(invocation, user.clone(), |user, password| RightsChange::AddUser { user, password })
+                .await?;
+        } else if !is_retired || !rights(invocation).await?.users.contains_key(&user) {
+            client.change_rights(RightsChange::AddUser { user: user.clone(), password: None }).await?;
+        }
+
+        if is_retired && reuse_name {
+            client.change_rights(RightsChange::ReuseName { user }).await?;
+        } else if is_retired {
+            eprintln!(
+                "a user with this name was removed earlier, so the cluster refuses certificates for it"
+            );
+        }
+        eprintln!("done");
+        Ok(Exit::Ok)
+    }
+}
+
+async fn remove_user(invocation: &Invocation, user: String) -> anyhow::Result<Exit> {
+    // Ask first, because a user who removes itself may ask nothing afterwards.
+    let is_unprotected =
+        has_user_certificates(invocation) && Name::of(invocation, &user).await? == Name::Unrecorded;
+    invocation.client().change_rights(RightsChange::RemoveUser { user: user.clone() }).await?;
+
+    if is_unprotected {
+        eprintln!(
+            "warning: below cluster version 7, the cluster can't protect the name {user:?}: the removed user's \
+             certificates become valid again if the name is added again\n\
+             hint: to protect it, run `synod admin upgrade`, then add the user without roles and remove it again"
+        );
+    }
+    eprintln!("done");
+    Ok(Exit::Ok)
 }
 
 impl Role {
@@ -265,7 +367,7 @@ async fn set_password(
     invocation: &Invocation,
     user: String,
     change: fn(String, Option<Secret>) -> RightsChange,
-) -> anyhow::Result<Exit> {
+) -> anyhow::Result<()> {
     let typed = ask_password(invocation, &user)?;
     let first = Password::new(&typed).hash();
     let second = EtcdPassword {
@@ -280,8 +382,7 @@ async fn set_password(
     // needed to export a snapshot in etcd's format. Ignore an error: clusters below cluster version
     // 5 refuse this command, and a gateway stores a missing bcrypt hash at the user's next login.
     let _ = client.administer(&AdminCommand::KeepEtcdPasswords(vec![second])).await;
-    eprintln!("done");
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// Reads a new password. On a terminal, it prompts twice without echo. Otherwise, it reads the

@@ -20,7 +20,7 @@ use crate::gateway::program::Gateway;
 const L1: LearnerId = LearnerId(1);
 const L2: LearnerId = LearnerId(2);
 /// The newest protocol version of each release.
-const PROTOCOLS: [u32; 6] = [13, 14, 15, 16, 17, 18];
+const PROTOCOLS: [u32; 8] = [13, 14, 15, 16, 17, 18, 19, 20];
 
 /// The exit code of `synod`, and all that it prints.
 fn synod(daemons: &Daemons, arguments: &[&str]) -> (Option<i32>, String) {
@@ -92,7 +92,7 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     let client = daemons.client();
     client.put("key", "before").await.unwrap();
     restart_all(&mut daemons, false).await;
-    let confirm = AdminCommand::ConfirmVersion(ClusterVersion::V6);
+    let confirm = AdminCommand::ConfirmVersion(ClusterVersion::NEWEST);
     assert_eq!(client.administer(&confirm).await, Err(CallError::Failed(Failure::Refused(Refusal::Unsound))));
     assert_eq!(new_formats(&daemons), [false; 3]);
     expect_min_protocol(&daemons, 14);
@@ -109,10 +109,10 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     daemons.start(AcceptorId(3));
     daemons.wait_until_serving().await;
     for _ in 0..2 {
-        expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 6"]);
+        expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 7"]);
     }
     assert_eq!(new_formats(&daemons), [true; 3]);
-    expect_min_protocol(&daemons, 18);
+    expect_min_protocol(&daemons, 20);
     daemons.kill(AcceptorId(3));
     expect(&daemons, &["admin", "upgrade"], 0, &["already", "a3 doesn't answer"]);
     daemons.start(AcceptorId(3));
@@ -125,7 +125,7 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     restart_all(&mut daemons, true).await;
     client.administer(&confirm).await.unwrap();
     assert_eq!(client.get("key").await.unwrap().value.unwrap(), "before");
-    expect_min_protocol(&daemons, 18);
+    expect_min_protocol(&daemons, 20);
 }
 
 #[tokio::test]
@@ -143,6 +143,11 @@ async fn s7_a_cluster_at_version_5_admits_its_release_until_it_is_upgraded() {
     admits_its_release_until_it_is_upgraded(5, 17).await;
 }
 
+#[tokio::test]
+async fn s7_a_cluster_at_version_6_admits_its_release_until_it_is_upgraded() {
+    admits_its_release_until_it_is_upgraded(6, 18).await;
+}
+
 async fn admits_its_release_until_it_is_upgraded(version: u32, protocol: u32) {
     let settings = format!("[settings]\ninitial_cluster_version = {version}");
     let mut daemons = Daemons::prepare("upgrade-from", (1, 1, 2), &settings);
@@ -156,21 +161,21 @@ async fn admits_its_release_until_it_is_upgraded(version: u32, protocol: u32) {
         &daemons,
         &["status"],
         0,
-        &[&format!("cluster version {version}"), "raises the version to 6, which adds: "],
+        &[&format!("cluster version {version}"), "raises the version to 7, which adds: "],
     );
 
-    expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 6"]);
+    expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 7"]);
     daemons.kill_all();
     // This file makes earlier releases refuse the directory.
     for node in [AcceptorId(1).into(), NodeId::from(L1), L2.into()] {
         let recorded = std::fs::read_to_string(daemons.data_dir(node).join("cluster-version")).unwrap();
-        assert!(recorded.starts_with("6 "), "{node}: {recorded}");
+        assert!(recorded.starts_with("7 "), "{node}: {recorded}");
     }
     daemons.start_with(L2, &["--engine", "disk"]);
     daemons.start_all();
     daemons.wait_until_serving().await;
     expect(&daemons, &["get", "key"], 0, &["before"]);
-    expect_min_protocol(&daemons, 18);
+    expect_min_protocol(&daemons, 20);
 }
 
 #[tokio::test]

@@ -67,9 +67,8 @@ impl CallContext {
     /// Compacts the MVCC history before a revision. Unlike etcd, Synod doesn't depend on this RPC,
     /// because each learner discards old history by itself, by default after ten minutes or more.
     pub(crate) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, EtcdError> {
-        self.check_subject().await?;
+        self.check_root().await?;
         if request.revision < 0 {
-            self.check_login(Consistency::Linearizable).await?;
             return Err(EtcdError::Compacted);
         }
 

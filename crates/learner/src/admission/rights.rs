@@ -74,11 +74,17 @@ impl Identities {
         let rights = machine.authorizer().rights();
         match (self.0.get(&client), user) {
             (Some(actor), _) => rights.visible_to(actor),
-            (None, None) => rights.clone(),
+            (None, None) => Rights { retired: Default::default(), ..rights.clone() },
             (None, Some(name)) => {
                 let found = str::from_utf8(name).ok().and_then(|name| rights.users.get_key_value(name));
                 let users = found.map(|(name, user)| (name.clone(), user.clone())).into_iter().collect();
-                Rights { seal: rights.seal.clone(), users, roles: BTreeMap::new(), ..*rights }
+                Rights {
+                    seal: rights.seal.clone(),
+                    users,
+                    roles: BTreeMap::new(),
+                    retired: Default::default(),
+                    ..*rights
+                }
             }
         }
     }

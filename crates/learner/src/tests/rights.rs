@@ -118,13 +118,18 @@ fn a7_a_lease_shows_no_keys_that_its_user_may_not_read() {
     assert!(
         matches!(fixture.query(KeyRange::all(), QueryKind::Attached(LEASE)), QueryResult::Part(part) if part.count == 1)
     );
+    assert!(
+        matches!(fixture.query(KeyRange::all(), QueryKind::Leases), QueryResult::Leases(all) if all.len() == 1)
+    );
     fixture.call(Operation::Txn { body: &Txn::new().then(put("c")).encode() });
     assert_eq!(
         fixture.query(KeyRange::all(), QueryKind::Attached(LEASE)),
         QueryResult::Refused(Refusal::Denied)
     );
-    let QueryResult::Leases(leases) = fixture.query(KeyRange::all(), QueryKind::Leases) else {
-        panic!("leases are for everybody")
+    assert_eq!(fixture.query(KeyRange::all(), QueryKind::Leases), QueryResult::Refused(Refusal::Denied));
+    let known = KeyRange::one(LEASE.0.get().to_be_bytes().to_vec());
+    let QueryResult::Leases(leases) = fixture.query(known, QueryKind::Leases) else {
+        panic!("a known lease is for everybody")
     };
     assert_eq!((leases.len(), leases[0].keys), (1, 0), "how many keys it has is not");
 }

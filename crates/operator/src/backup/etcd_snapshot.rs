@@ -207,6 +207,9 @@ impl EtcdSnapshot {
                 found = Some(wire::decode_opaque(&entry.value).map_err(damaged)?);
             } else if entry.key == GatewayFacts::RAISED_LIMIT_KEY {
                 self.state.raised_value_bytes = leading_u64(&entry.value)?.min(MAX_VALUE_BYTES);
+            } else if entry.key == GatewayFacts::RETIRED_NAMES_KEY {
+                let names: Vec<String> = wire::decode_opaque(&entry.value).map_err(damaged)?;
+                self.state.rights.retired.extend(names);
             }
             Ok(())
         })?;

@@ -44,4 +44,7 @@ impl GatewayFacts {
     /// The entry holds that limit in bytes, as a big-endian number. It stays valid after etcd has
     /// run on the file, because the large values may still be there.
     pub const RAISED_LIMIT_KEY: &str = "raised value_bytes";
+    /// The key of the entry that lists the [retired names](Rights::retired), if there are any. It
+    /// also stays valid after etcd has run on the file.
+    pub const RETIRED_NAMES_KEY: &str = "retired names";
 }

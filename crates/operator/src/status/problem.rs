@@ -71,6 +71,8 @@ pub enum ProblemKind {
     Member,
     /// A member's cluster file lacks current acceptors, or has become unusable.
     StaleFile,
+    /// Authentication is enabled, but the members' own ports admit everybody.
+    OpenPort,
 }
 
 impl ProblemKind {

@@ -15,7 +15,8 @@ use super::diagnosis::Diagnosis;
 use super::problem::embedded;
 use super::verdict::verdict;
 use super::{
-    Assessment, Background, ClusterStatus, Impact, Problem, ProblemKind, State, announced, gateways, poll,
+    Assessment, Background, ClusterStatus, Impact, Problem, ProblemKind, State, announced, gateways,
+    open_port, poll,
 };
 use crate::gateway_cards::{Card, Gateways, known_gateways};
 use crate::membership;
@@ -158,6 +159,7 @@ pub(crate) struct Inventory {
     other_clusters: Vec<(String, String)>,
     /// The listed gateways that don't answer.
     missing_gateways: Vec<Problem>,
+    open_port: Option<Problem>,
 }
 
 impl Inventory {
@@ -168,17 +170,25 @@ impl Inventory {
             let missing = gateways::problems(file, cluster, &known).await;
             (known, missing)
         };
-        let (replies, (known, missing_gateways), announced, other_clusters) = tokio::join!(
+        let (replies, (known, missing_gateways), announced, other_clusters, open_port) = tokio::join!(
             query_releases(cluster),
             check_gateways,
             announced::troubles(cluster, roster),
-            synod_link::other_clusters(cluster.affiliation_or_new(), file, cluster)
+            synod_link::other_clusters(cluster.affiliation_or_new(), file, cluster),
+            open_port::problem(cluster)
         );
-        Inventory { releases: releases(cluster, replies, known), announced, other_clusters, missing_gateways }
+        Inventory {
+            releases: releases(cluster, replies, known),
+            announced,
+            other_clusters,
+            missing_gateways,
+            open_port,
+        }
     }
 
     pub(crate) fn background(&self) -> Background {
         let mut problems = self.missing_gateways.clone();
+        problems.extend(self.open_port.clone());
         if let Some(Loading { advice, .. }) = &self.releases.loading {
             let problem = ProblemKind::Loading.at(Impact::Outage, "a backup is being restored");
             problems.push(problem.fixed_by(format!("if the restore was interrupted: {advice}")));

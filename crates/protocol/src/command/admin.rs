@@ -66,6 +66,10 @@ pub enum AdminCommand {
     /// high. Returns the limit that is in effect afterwards.
     #[doc(hidden)]
     RaiseValueLimit(u64),
+    /// Changes nothing. Returns 1 if this user name is [retired](crate::rights::RetiredNames), and
+    /// otherwise 0.
+    #[doc(hidden)]
+    IsRetired(String),
 }
 
 /// One revision of the source store, which [`Follow`](AdminCommand::Follow) replays.
@@ -105,6 +109,7 @@ impl AdminCommand {
             | AdminCommand::SkipTo(_) => ClusterVersion::V4,
             AdminCommand::KeepEtcdPasswords(_) => ClusterVersion::V5,
             AdminCommand::RaiseValueLimit(_) => ClusterVersion::V6,
+            AdminCommand::IsRetired(_) => ClusterVersion::V7,
         }
     }
 

@@ -29,7 +29,7 @@ pub struct Versions {
 }
 
 /// The protocol versions that this release supports.
-pub const SUPPORTED_VERSIONS: Versions = Versions { oldest: 13, newest: 19 };
+pub const SUPPORTED_VERSIONS: Versions = Versions { oldest: 13, newest: 20 };
 
 /// Maximum bytes by which a newer release may lengthen a message.
 const NEW_FIELDS: usize = 256;

@@ -19,6 +19,9 @@ impl<S: Storage> ApplyContext<'_, S> {
             AdminCommand::SkipTo(revision) => self.skip_to(*revision),
             AdminCommand::KeepEtcdPasswords(passwords) => Ok(self.keep_etcd_passwords(passwords)),
             AdminCommand::RaiseValueLimit(bytes) => self.raise_value_limit(*bytes),
+            AdminCommand::IsRetired(name) => {
+                Ok(Outcome::number(self.authorizer.rights().retired.contains(name).into()))
+            }
             _ => Err(Refusal::Unsound),
         }
     }

@@ -41,7 +41,7 @@ impl AuthChange {
         use RightsChange::*;
         let (name, user, role) = match change {
             AddUser { user, .. } => ("user_add", Some(user), None),
-            RemoveUser { user } => ("user_remove", Some(user), None),
+            RemoveUser { user } | RetireUser { user } => ("user_remove", Some(user), None),
             SetPassword { user, password: Some(_) } => ("password_set", Some(user), None),
             SetPassword { user, password: None } => ("password_remove", Some(user), None),
             Give { user, role } => ("user_grant_role", Some(user), Some(role)),
@@ -52,7 +52,8 @@ impl AuthChange {
             Revoke { role, .. } => ("role_revoke_permission", None, Some(role)),
             RequireLogin { .. } => ("auth_enable", None, None),
             RequireNoLogin => ("auth_disable", None, None),
-            Restore(_) => ("restore", None, None),
+            Restore(_) | RetireNames { .. } => ("restore", None, None),
+            ReuseName { user } => ("user_reuse_name", Some(user), None),
         };
 
         let (access, keys) = match change {

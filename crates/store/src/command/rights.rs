@@ -22,16 +22,25 @@ impl<S: Storage> ApplyContext<'_, S> {
 
     pub(super) fn change_rights(&mut self, actor: Option<&Actor>, bytes: &[u8]) -> Result<Outcome, Refusal> {
         let change: RightsChange = wire::decode_opaque(bytes).map_err(|_| Refusal::Unsound)?;
+        if BatchVersion::from(change.since()) > self.batch_version {
+            return Err(Refusal::Unsound);
+        }
+
         let revision = self.apply_state.revision;
-        if !matches!(change, RightsChange::Restore(_)) {
+        if !matches!(change, RightsChange::Restore(_) | RightsChange::RetireNames { .. }) {
             self.check_not_loading()?;
         } else if revision != Revision::ZERO {
             return Err(Refusal::NotEmpty { revision });
         }
         let description = format!("{change:?}");
-        let replacement = match self.batch_version >= BatchVersion::V3 {
-            true => invalidating_tokens(self.authorizer.rights(), &change)?,
-            false => None,
+        let replacement = match &change {
+            RightsChange::RemoveUser { user } if self.batch_version >= BatchVersion::V7 => {
+                Some(RightsChange::RetireUser { user: user.clone() })
+            }
+            _ if self.batch_version >= BatchVersion::V3 => {
+                invalidating_tokens(self.authorizer.rights(), &change)?
+            }
+            _ => None,
         };
         // Archives replay changes without a cluster version, so they get the replacement.
         let encoded = replacement.as_ref().map(wire::encode_opaque);

@@ -18,7 +18,7 @@ mod decoder;
 use bytes::Bytes;
 use serde::Serialize;
 use synod_protocol::command::{KeyMetadata, SessionId};
-use synod_protocol::rights::{EtcdPassword, Rights};
+use synod_protocol::rights::{EtcdPassword, RetiredNames, Rights};
 use synod_protocol::{ClusterVersion, LeaseId, Revision, Slot, wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -85,6 +85,8 @@ pub(crate) mod record {
     /// first has the first kind in this range, the second has the next kind, and so on. A record
     /// holds an `EtcdPassword`: its `id`, followed by the text of the bcrypt hash.
     pub(crate) const ETCD_PASSWORDS: std::ops::Range<u64> = 1 << 16..1 << 17;
+    /// The retired user names, oldest first. Like each bcrypt hash, each name is a separate record.
+    pub(crate) const RETIRED_NAMES: std::ops::Range<u64> = 1 << 17..1 << 18;
 }
 
 /// The first item of a snapshot.
@@ -219,14 +221,15 @@ impl Encoder {
         self.item(kind::QUOTA, |encoder| encoder.encoded(quota))
     }
 
-    /// Writes the items that are disguised as ended sessions: the origin, the bcrypt hashes, and
-    /// the fields of `state` that the header lacks. They follow the real sessions, and go into the
-    /// current chunk even if it is full.
+    /// Writes the items that are disguised as ended sessions: the origin, the bcrypt hashes, the
+    /// retired names, and the fields of `state` that the header lacks. They follow the real
+    /// sessions, and go into the current chunk even if it is full.
     pub(crate) fn header_extensions(
         &mut self,
         state: ApplyState,
         origin: SnapshotOrigin,
         passwords: impl Iterator<Item = EtcdPassword>,
+        retired: &RetiredNames,
     ) {
         let version = state.version.map(|version| (VERSION_SLOT, version.number()));
         let restored = state.is_restored.then_some((RESTORED_SLOT, 0));
@@ -246,11 +249,12 @@ impl Encoder {
             record::ETCD_PASSWORDS.zip(passwords).flat_map(|(kind, EtcdPassword { id, hash })| {
                 record_items(kind, &[&id.to_le_bytes(), hash.0.as_bytes()].concat())
             });
+        let retired = record::RETIRED_NAMES.zip(retired.iter());
+        let retired = retired.flat_map(|(kind, name)| record_items(kind, name.as_bytes()));
+        let records = records.into_iter().flatten().flatten().chain(passwords).chain(retired);
 
         let marks = [version, restored, cluster, rescued].into_iter().flatten();
-        for (slot, position) in
-            marks.chain(records.into_iter().flatten().flatten()).chain(passwords).chain(compacted).chain(time)
-        {
+        for (slot, position) in marks.chain(records).chain(compacted).chain(time) {
             self.may_overflow = true;
             self.session_ended(SessionId { slot: Slot(slot), position });
         }

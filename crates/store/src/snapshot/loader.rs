@@ -408,6 +408,11 @@ impl<S: Storage> SnapshotLoader<S> {
             record::RAISED_VALUE_BYTES => {
                 self.raised_limit(u64::from_le_bytes(*bytes.first_chunk().ok_or(malformed)?))
             }
+            _ if record::RETIRED_NAMES.contains(&kind) => {
+                let padded = str::from_utf8(&bytes).map_err(|_| malformed)?;
+                self.authorizer.add_retired_name(padded.trim_end_matches('\0').into());
+                Ok(())
+            }
             _ if record::ETCD_PASSWORDS.contains(&kind) => {
                 let (id, hash) = bytes.split_first_chunk().ok_or(malformed)?;
                 let hash = Secret(String::from_utf8_lossy(hash).into());

@@ -5,6 +5,7 @@ mod import;
 mod lineage;
 mod restored_leases;
 mod revisions;
+mod users;
 mod value_limit;
 
 use super::*;

@@ -12,7 +12,8 @@ use crate::invocation::Invocation;
 ///
 /// Overwrite or delete the key first, then compact at the revision of that change or a later one.
 /// Afterwards `log`, `watch` and reads at older revisions don't show the old value. Compaction is
-/// never needed for space: learners drop their oldest history by themselves.
+/// never needed for space: learners drop their oldest history by themselves. A user needs the role
+/// `root`.
 ///
 /// No file is erased. Copies remain in each learner's history on disk, until later changes have
 /// pushed them out (see `history_bytes`) and every archive has fetched them; in learners'

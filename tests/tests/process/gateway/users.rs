@@ -6,8 +6,8 @@ use std::process::Output;
 use serde_json::{Value, json};
 use synod_client::{Client, KeyRange, Options};
 use synod_protocol::Cluster;
-use synod_protocol::cluster::Protection;
-use synod_tests::Daemons;
+use synod_protocol::cluster::{OpenPort, Protection};
+use synod_tests::{Daemons, command};
 
 use super::program::Gateway;
 use crate::command::synod;
@@ -77,6 +77,7 @@ async fn a7_a_certificate_lets_a_user_do_what_its_roles_may() {
         (&["watch", "other"], Err("permission denied")),
         (&["txn", "if absent other", "then put own/b 1"], Err("permission denied")),
         (&["user", "give", "app", "root"], Err("permission denied")),
+        (&["compact", "1"], Err("permission denied")),
         (&["backup", backup.to_str().unwrap()], Err("client.pem")),
         (&["admin", "form"], Err("client.pem")),
     ] {
@@ -133,6 +134,7 @@ async fn a7_a_login_counts_at_every_gateway_and_shows_nowhere() {
             assert_eq!(gateway.ask(call, json!({})).await["code"], 3);
             assert_eq!(gateway.ask_as(token, call, json!({})).await["code"], Value::Null);
         }
+        assert_eq!(gateway.ask_as(token, "kv/compaction", json!({ "revision": 2 })).await["code"], 7);
         let forged = token.replacen(&hex("app"), &hex("root"), 1);
         assert_ne!(forged, token);
         assert_eq!(get(&forged, "other").await["code"], 16, "somebody else's name with the same seal");
@@ -142,4 +144,66 @@ async fn a7_a_login_counts_at_every_gateway_and_shows_nowhere() {
     for secret in SECRETS.into_iter().chain([token]) {
         assert!(!logs.contains(secret), "{secret:?} is in a log");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a7_the_name_of_a_removed_user_gets_certificates_only_with_a_flag() {
+    let mut daemons = Daemons::prepare("user-name", (1, 1, 1), "[settings]\ninitial_cluster_version = 6");
+    daemons.encrypt();
+    daemons.bring_up().await;
+    with_a_user(&daemons).await;
+    let keys = daemons.folder.join("keys");
+    operate(&daemons, &["admin", "certificates", keys.to_str().unwrap(), "--user", "app"], "").await;
+    let own = keys.join("app");
+    let as_app = async |arguments: &[&str]| {
+        text(&synod(&daemons.file, &[&["--tls", own.to_str().unwrap()], arguments].concat(), b"").await)
+    };
+    let is_denied = async |arguments: &[&str]| as_app(arguments).await.contains("permission denied");
+
+    // At version 6, only the command's own check keeps a writer from compacting.
+    assert!(is_denied(&["compact", "1"]).await);
+    let removed = operate(&daemons, &["user", "remove", "app"], "").await;
+    assert!(removed.contains("can't protect the name"), "{removed}");
+
+    for arguments in [&["admin", "upgrade"][..], &["user", "add", "app"], &["user", "remove", "app"]] {
+        assert!(!operate(&daemons, arguments, "").await.contains("can't protect"), "{arguments:?}");
+    }
+    let refused = synod(&daemons.file, &["user", "add", "app"], b"").await;
+    assert!(!refused.status.success() && text(&refused).contains("--reuse-name"), "{}", text(&refused));
+
+    operate(&daemons, &["user", "add", "app", "--password"], "open sesame\n").await;
+    operate(&daemons, &["user", "give", "app", "r"], "").await;
+    assert!(is_denied(&["get", "config/a"]).await);
+    operate(&daemons, &["user", "add", "app", "--reuse-name"], "").await;
+    assert!(as_app(&["get", "config/a"]).await.starts_with('1'));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a7_without_tls_authentication_needs_consent_and_gets_a_warning() {
+    let daemons = Daemons::formed("open-port", (1, 1, 1)).await;
+    operate(&daemons, &["user", "add", "root", "--password"], "open sesame\n").await;
+    operate(&daemons, &["user", "give", "root", "root"], "").await;
+    let by_default = |program: &str, arguments: &[&str]| {
+        let mut command = command(program);
+        command.env_remove(OpenPort::VARIABLE).args(arguments).arg("--cluster").arg(&daemons.file);
+        command
+    };
+    let gateway = Gateway::spawn(&mut by_default("synod-gateway", &["--listen", "127.0.0.1:0"]));
+    let login_on = || by_default("synod", &["user", "login", "on"]).output().unwrap();
+    let is_warned =
+        async || operate(&daemons, &["status", "--check", "--wait", "1m"], "").await.contains("own port");
+
+    let refused = gateway.ask("auth/enable", json!({})).await;
+    assert!(refused["code"] == 9 && refused.to_string().contains(OpenPort::VARIABLE), "{refused}");
+    let refused = login_on();
+    assert!(!refused.status.success() && text(&refused).contains(OpenPort::VARIABLE), "{}", text(&refused));
+    assert!(!is_warned().await);
+
+    // Once it is enabled, a script may enable it again without the variable.
+    operate(&daemons, &["user", "login", "on"], "").await;
+    assert!(is_warned().await);
+    assert!(login_on().status.success());
+    let login = gateway.ask("auth/authenticate", json!({ "name": "root", "password": "open sesame" })).await;
+    let again = gateway.ask_as(login["token"].as_str().unwrap(), "auth/enable", json!({})).await;
+    assert_eq!(again["code"], Value::Null, "{again}");
 }

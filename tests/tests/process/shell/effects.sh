@@ -12,5 +12,5 @@ synod user add root; synod role add app
 twice user give root root
 twice role grant app read app/
 twice role grant app write app/
-twice user login on
+SYNOD_ALLOW_OPEN_PORT=1 twice user login on
 twice user login off

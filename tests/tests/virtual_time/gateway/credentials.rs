@@ -7,7 +7,7 @@ mod foreign;
 mod lasting;
 mod watches;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use hmac::{Hmac, KeyInit, Mac};
@@ -49,11 +49,17 @@ struct Model {
     requires_login: bool,
     /// Whether each user has the role of its own name.
     users: BTreeMap<&'static str, bool>,
+    /// The names of removed users.
+    retired: BTreeSet<&'static str>,
 }
 
 impl Model {
     fn new() -> Model {
-        Model { requires_login: true, users: [ROOT, USERS[0], USERS[1]].map(|user| (user, true)).into() }
+        Model {
+            requires_login: true,
+            users: [ROOT, USERS[0], USERS[1]].map(|user| (user, true)).into(),
+            retired: BTreeSet::new(),
+        }
     }
 
     /// Whether a caller may read each user's key, list the alarms, and list the users.
@@ -64,6 +70,9 @@ impl Model {
             None if certificate == OPERATOR => return [!self.requires_login; 4],
             None => certificate,
         };
+        if certificate != OPERATOR && self.retired.contains(user) {
+            return [false; 4];
+        }
         let Some(has_role) = self.users.get(user) else { return [false; 4] };
         let reads = |key| user == ROOT || (user == key && *has_role);
         [reads(USERS[0]), reads(USERS[1]), true, user == ROOT]
@@ -107,6 +116,7 @@ impl Trial {
             }
             Step::ToggleUser(user) if model.users.remove(user).is_some() => {
                 callers.change(RightsChange::RemoveUser { user: user.into() }).await;
+                model.retired.insert(user);
                 self.end_tokens(Some(user));
             }
             Step::SetPassword(user) | Step::ToggleUser(user) => {
@@ -137,9 +147,11 @@ impl Trial {
                 self.backup = Some((file, model.clone()));
             }
             Step::Restore | Step::RestoreAnew => {
-                let Some((file, then)) = self.backup.clone() else { return };
+                let Some((file, mut then)) = self.backup.clone() else { return };
                 if matches!(step, Step::RestoreAnew) {
                     callers.wipe().await;
+                } else {
+                    then.retired.append(&mut model.retired);
                 }
                 callers.daemons.restore(&file).await;
                 // A gateway of release 0.1.0 notices a restore only by this number.
@@ -265,6 +277,15 @@ fn a7_a_certificate_binds_beside_an_ended_token() {
         let (user, logins) = (USERS[0], Step::ToggleLogins);
         play("tokens-off", [Step::LogIn(user), Step::LogIn(ROOT), logins, Step::ToggleUser(user), logins])
             .await;
+    });
+}
+
+#[test]
+fn a7_a_removed_users_certificate_stays_invalid_when_the_name_is_added_again_and_restored() {
+    for_seeds(async || {
+        let (toggle, role) = (Step::ToggleUser(USERS[0]), Step::ToggleRole(USERS[0]));
+        let log_in = Step::LogIn(USERS[0]);
+        play("name-reused", [toggle, toggle, role, log_in, Step::Backup, Step::RestoreAnew, log_in]).await;
     });
 }
 

@@ -70,6 +70,10 @@ impl Contents {
             let bytes = Bytes::copy_from_slice(&raised_value_bytes.to_be_bytes());
             synod_entries.push((GatewayFacts::RAISED_LIMIT_KEY.into(), bytes));
         }
+        if !facts.rights.retired.is_empty() {
+            let names = wire::encode_opaque(&Vec::from_iter(facts.rights.retired.iter()));
+            synod_entries.push((GatewayFacts::RETIRED_NAMES_KEY.into(), names));
+        }
 
         let compacted = Bytes::copy_from_slice(&revision_key(etcd_revision(revision), 0));
         let meta = ["finishedCompactRev", "scheduledCompactRev"].map(|name| (name.into(), compacted.clone()));

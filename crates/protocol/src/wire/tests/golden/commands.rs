@@ -58,10 +58,11 @@ pub(super) fn rights() -> Rights {
         seal: Some(Secret("s".into())),
         users: users.into(),
         roles: roles.into(),
+        retired: Default::default(),
     }
 }
 
-fn changes() -> [RightsChange; 12] {
+fn changes() -> [RightsChange; 15] {
     let (user, role, keys) = (|| "u".to_string(), || "r".to_string(), || KeyRange::one("k"));
     let password = || Some(Secret("h".into()));
     [
@@ -77,6 +78,9 @@ fn changes() -> [RightsChange; 12] {
         RightsChange::RequireLogin { seal: Secret("s".into()) },
         RightsChange::RequireNoLogin,
         RightsChange::Restore(rights()),
+        RightsChange::RetireUser { user: user() },
+        RightsChange::RetireNames { users: vec![user()] },
+        RightsChange::ReuseName { user: user() },
     ]
 }
 
