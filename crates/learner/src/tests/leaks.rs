@@ -107,6 +107,8 @@ fn round(driver: &mut Driver, number: u64) {
     choose(driver, None, Command::Expire { session: own.1, renewed });
     driver.link(client, false);
     operate(driver, RightsChange::RemoveUser { user: name.clone() });
+    // A removed user's name is kept on purpose. Those names have a limit, and a test of it.
+    operate(driver, RightsChange::ReuseName { user: name.clone() });
     rest(driver);
 }
 

@@ -19,7 +19,8 @@ struct World {
 
 impl World {
     fn new(rules: BatchVersion) -> World {
-        let mut world = World { machine: machine(), rules };
+        let mut world =
+            World { machine: StateMachine::new(Limits::default(), MemoryStorage::default()), rules };
         world.apply(None, Command::Open { nonce: 1 });
         world.apply(Some(Actor::User("app")), Command::Open { nonce: 2 });
         world.change(RightsChange::AddRole { role: "r".into() });
@@ -78,7 +79,7 @@ fn a7_from_version_7_on_a_removed_users_certificate_stays_invalid_until_its_name
         world.add_app(ROOT);
         assert_eq!(world.run(2, PUT), put);
 
-        let mut loader = SnapshotLoader::new(LIMITS, MemoryStorage::default());
+        let mut loader = SnapshotLoader::new(Limits::default(), MemoryStorage::default());
         let (snapshot, mut at) = (world.machine.snapshot(), Some(Cursor::start()));
         while let Some(cursor) = at {
             let chunk = snapshot.chunk(&cursor, 1);
