@@ -155,7 +155,8 @@ impl Client {
     /// Discards the history before `revision`. Listing or watching from an older revision then
     /// fails with [`Failure::Compacted`]. Without explicit compaction, a learner by default keeps
     /// ten minutes of history, and older changes while the history is smaller than 128 MiB. If
-    /// `history_bytes` is set, it keeps up to that many bytes instead. A user needs the role `root`.
+    /// `history_bytes` is set, it keeps up to that many bytes instead. A user needs the role
+    /// `root`.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -165,8 +166,8 @@ impl Client {
     /// # }
     /// ```
     pub async fn compact(&self, revision: Revision) -> Result<(), CallError> {
-        // Below cluster version 7, the state machine lets every writer compact. So first make a read
-        // that is denied without the role `root`.
+        // Below cluster version 7, the state machine lets every writer compact. So first make a
+        // read that is denied without the role `root`.
         if revision > Revision::ZERO {
             self.roster_number().await?;
         }
