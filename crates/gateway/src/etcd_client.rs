@@ -41,6 +41,7 @@ pub struct EtcdClient {
     login: Option<(String, Secret)>,
     /// The token from the last login, shared by all clones of this client.
     token: Arc<Mutex<Option<Secret>>>,
+    has_certificate: bool,
 }
 
 /// The responses of one watch.
@@ -87,9 +88,15 @@ impl EtcdClient {
             max_response_bytes: usize::MAX,
             login: options.login()?,
             token: Arc::default(),
+            has_certificate: options.cert.is_some(),
         };
         etcd.log_in().await?;
         Ok(etcd)
+    }
+
+    /// Whether this client presents a certificate.
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.has_certificate
     }
 
     /// Returns a client that shares this connection, but fails any request whose response is larger

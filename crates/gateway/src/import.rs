@@ -2,9 +2,10 @@
 //! until the clients have moved.
 //!
 //! A whole store is loaded like a backup, and then followed revision by revision, so that all
-//! numbers that clients remember stay right. Where that can't be, the keys are written anew, and
-//! Synod first skips to a revision far above etcd's.
+//! numbers that clients remember stay right. Where that can't be and the user allows it, the keys
+//! are written anew, and Synod first skips to a revision far above etcd's.
 
+mod access;
 mod attachments;
 mod baseline;
 mod compare;
@@ -13,7 +14,6 @@ mod destination;
 mod follower;
 mod following;
 mod leases;
-mod left_out;
 mod source;
 mod survey;
 
@@ -22,25 +22,27 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Refusal, Revision};
 use synod_console::println;
-use synod_operator::restore::RestoreError;
-use synod_protocol::Cluster;
+use synod_operator::restore::{FirstCopy, RestoreError};
+use synod_protocol::cluster::Settings;
 use synod_protocol::command::AdminCommand;
+use synod_protocol::{Cluster, ClusterVersion};
 use tokio::time::{sleep, timeout};
 
 use crate::api::etcdserverpb::RangeRequest;
 use crate::convert::{etcd_revision, parse_revision};
 use crate::etcd_client::EtcdClient;
 use crate::membership::discover_etcd_cluster_id;
+use access::AccessCheck;
 use attachments::Attachments;
 use baseline::{Baseline, Start};
 #[doc(hidden)]
 pub use compare::compare;
 use compare::compare_keys;
-use destination::{PAUSE, wait_for_synod};
-use follower::Follower;
+use copy::Overwrite;
+use destination::{PAUSE, load_id, wait_for_synod};
+use follower::{Follower, Inexact};
 use following::{Following, Signals};
 use leases::LeaseCopies;
 use source::{Pages, range_of};
@@ -51,6 +53,29 @@ const PROBE_TTL: Duration = Duration::from_secs(10);
 /// How far above etcd's revision Synod goes on, if it can't keep them: etcd takes more than a day
 /// at 10,000 writes a second to get there.
 const REVISION_MARGIN: u64 = 1_000_000_000;
+
+/// What to import, and which risks the user accepts.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct ImportOptions {
+    /// Copy only the keys with this prefix. This needs --without-revisions
+    #[arg(default_value = "")]
+    pub prefix: String,
+    /// Resume an interrupted import: make Synod's keys with this prefix the same as etcd's. It
+    /// stops if that might undo what a client has written at Synod
+    #[arg(long)]
+    pub resume: bool,
+    /// Allow deleting and overwriting keys that clients wrote to Synod, or that were imported from
+    /// another etcd
+    #[arg(long, requires = "resume")]
+    pub discard_synod_writes: bool,
+    /// If etcd's revisions can't be kept, give the keys new ones, in the order of their creation
+    #[arg(long)]
+    pub without_revisions: bool,
+    /// Import even if etcd requires credentials and Synod doesn't, so that everybody who can reach
+    /// a gateway can read the keys
+    #[arg(long)]
+    pub without_authentication: bool,
+}
 
 /// What an import does next.
 #[derive(Debug)]
@@ -77,8 +102,9 @@ pub struct Import {
     baseline: Baseline,
     /// The id of the cluster that is copied.
     source_id: u64,
-    /// Whether the copy has been exact.
-    was_exact: bool,
+    access: AccessCheck,
+    /// Whether the user allows the keys to get new revisions.
+    may_drop_revisions: bool,
     /// Whether Synod is the copy of another etcd.
     has_other_source: bool,
     /// Whether clients may have taken over the leases of an earlier import.
@@ -88,30 +114,40 @@ pub struct Import {
 }
 
 impl Import {
-    /// Connects to both clusters, and checks that Synod has no key with this prefix.
+    /// Forms a new cluster so that it serves nothing until the import has loaded it. Does nothing if
+    /// the import can't load it, or if the operator must first form it to enable authentication.
     ///
     /// # Errors
-    /// If a cluster is unreachable, or Synod has such keys. Nothing was copied then.
-    pub async fn prepare(cluster: Cluster, endpoint: &str, prefix: Bytes) -> Result<Import> {
-        Import::prepare_with(cluster, EtcdClient::connect(endpoint).await?, prefix, false).await
+    /// If etcd can't be read, or the formation fails.
+    pub async fn form(
+        cluster: &Cluster,
+        settings: &Settings,
+        source: &EtcdClient,
+        options: &ImportOptions,
+        report: fn(&str),
+    ) -> Result<()> {
+        if options.prefix.is_empty() && settings.initial_cluster_version >= ClusterVersion::V4 {
+            Import::check_source(source, &KeyRange::all()).await?;
+            if options.without_authentication || access::reason_for_login(source, cluster).await?.is_none() {
+                FirstCopy::form(cluster, settings, report).await?;
+            }
+        }
+        Ok(())
     }
 
-    /// Like [`Import::prepare`], with a connected client. With `resumes`, Synod may have keys with
-    /// this prefix already; the import makes them equal to etcd's, and fails if that might undo a
-    /// client's write.
+    /// Connects to Synod, and checks that the import is safe.
     ///
     /// # Errors
-    /// As [`Import::prepare`].
-    pub async fn prepare_with(
-        cluster: Cluster,
-        source: EtcdClient,
-        prefix: Bytes,
-        resumes: bool,
-    ) -> Result<Import> {
+    /// If a cluster is unreachable. Unless `options` allow it, also if Synod has keys in the range,
+    /// can't keep the revisions, or is less protected than etcd. Nothing was copied then.
+    pub async fn prepare(cluster: Cluster, source: EtcdClient, options: &ImportOptions) -> Result<Import> {
         let client = destination::connect(cluster);
-        let is_whole = prefix.is_empty();
-        let keys = range_of(prefix);
+        let resumes = options.resume;
+        let is_whole = options.prefix.is_empty();
+        let keys = range_of(options.prefix.clone().into());
         Import::check_source(&source, &keys).await?;
+        let access = AccessCheck::pass(&client, &source, &keys, options.without_authentication).await;
+        let access = access.context("nothing was copied")?;
 
         // Prolonging no lease changes nothing, and shows whether the cluster takes such commands.
         let lack = match client.administer(&AdminCommand::Prolong(Vec::new())).await {
@@ -150,8 +186,12 @@ impl Import {
             None if client.record("", Consistency::Linearizable).await?.value.revision == Revision::ZERO => {
                 Phase::Load
             }
-            None => Phase::Resume,
+            None if resumes => Phase::Resume,
+            None => Phase::Overwrite(Some("the Synod cluster has been written to".into())),
         };
+        if let Phase::Overwrite(Some(reason)) = &phase {
+            ensure!(options.without_revisions, "nothing was copied: {}", refusal_to_drop_revisions(reason));
+        }
 
         let source_id = source::header(&source, &keys, 0).await?.cluster_id;
         let found =
@@ -169,39 +209,37 @@ impl Import {
             if !matches!(phase, Phase::Load)
                 && let Some(first) = destination::imported(&client).await
             {
-                if first.checksum == copy::load_id(source_id, etcd_revision(first.revision))
+                let ids = [false, true].map(|login| load_id(source_id, etcd_revision(first.revision), login));
+                if ids.contains(&first.checksum)
                     && source::header(&source, &keys, 0).await?.revision >= etcd_revision(first.revision)
                 {
                     baseline.set_first_copy(etcd_revision(first.revision));
                 } else {
-                    has_other_source = is_whole;
+                    has_other_source = is_whole && !options.discard_synod_writes;
                 }
             }
         }
 
-        left_out::warn(&client, &source).await;
+        if options.discard_synod_writes {
+            baseline.waive();
+        }
+
+        access::report_missing_users(&client, &source).await;
         Ok(Import {
             client,
             source,
             keys,
             can_administer: lack.is_none(),
             leases,
-            has_unknown_leases: resumes && !matches!(phase, Phase::Load),
+            has_unknown_leases: resumes && !options.discard_synod_writes && !matches!(phase, Phase::Load),
             phase,
             baseline,
             has_other_source,
             is_complete: false,
             source_id,
-            was_exact: false,
+            access,
+            may_drop_revisions: options.without_revisions,
         })
-    }
-
-    /// Lets it replace and delete whatever Synod has, whoever has written that.
-    #[doc(hidden)]
-    pub fn discard_synod_writes(&mut self) {
-        self.baseline.waive();
-        self.has_other_source = false;
-        self.has_unknown_leases = false;
     }
 
     /// Whether [`Import::run_until`] has ended with a complete copy.
@@ -211,11 +249,7 @@ impl Import {
     }
 
     /// Checks that etcd lets this client read `keys`.
-    ///
-    /// # Errors
-    /// If it doesn't.
-    #[doc(hidden)]
-    pub async fn check_source(source: &EtcdClient, keys: &KeyRange) -> Result<()> {
+    async fn check_source(source: &EtcdClient, keys: &KeyRange) -> Result<()> {
         let counted = source.range(keys, RangeRequest { count_only: true, ..Default::default() }).await;
         counted
             .map(drop)
@@ -226,8 +260,8 @@ impl Import {
     /// returns only with an error.
     ///
     /// # Errors
-    /// If either cluster refuses a request, or the keys have to be copied anew over writes that
-    /// clients have made at Synod.
+    /// If either cluster refuses a request, if the stores have diverged, or if the import can't go
+    /// on in a way that its options allow.
     pub async fn run(&mut self) -> Result<()> {
         self.run_until(std::future::pending()).await
     }
@@ -260,8 +294,6 @@ impl Import {
                 let _ = timeout(PAUSE, leases.renew_all()).await;
                 let rest = if !is_level {
                     "ETCD MAY HAVE LATER CHANGES: `synod-gateway compare` shows them, and --resume copies them"
-                } else if follower.has_diverged() {
-                    "THE TWO STORES HAVE DIVERGED: `synod-gateway compare` shows what differs"
                 } else {
                     self.is_complete = true;
                     "etcd has no later change"
@@ -330,18 +362,24 @@ impl Import {
             !self.has_other_source,
             "Synod holds a copy of another etcd cluster, or of a later state of this one; nothing was \
              changed\nhint: check the etcd endpoint. To replace all of Synod's keys with this etcd's, add \
-             --discard-synod-writes"
+             --discard-synod-writes --without-revisions"
         );
+
+        if matches!(self.phase, Phase::Load) {
+            self.access.check_etcd(&self.source).await?;
+        } else {
+            self.access.check(&self.source).await?;
+        }
 
         if self.has_unknown_leases {
             survey::check_leases(&self.client, &self.source, &self.keys).await?;
             self.has_unknown_leases = false;
         }
 
-        let Import { client, source, keys, leases, phase, baseline, .. } = self;
+        let Import { client, source, keys, leases, phase, baseline, access, .. } = self;
         match phase {
             Phase::Load => {
-                let (revision, attachments) = copy::load(client, source, leases, baseline).await?;
+                let (revision, attachments) = copy::load(client, source, leases, baseline, access).await?;
                 self.begin_following(revision, attachments, parse_revision(revision));
             }
             Phase::Resume => {
@@ -366,15 +404,18 @@ impl Import {
                 }
                 if let Some(reason) = reason.clone() {
                     baseline.check(client, keys, &reason).await?;
+                    ensure!(self.may_drop_revisions, refusal_to_drop_revisions(&reason));
                     self.give_up_revisions(&reason).await?;
                     self.phase = Phase::Overwrite(None);
                 } else {
-                    let (revision, attachments) =
-                        copy::overwrite(client, source, leases, keys, baseline).await?;
+                    let copy = Overwrite { client, source, leases, baseline, can_batch: self.can_administer };
+                    let (revision, attachments) = copy.run(keys, access).await?;
                     self.begin_following(revision, attachments, None);
                 }
             }
-            Phase::Follow(follower) => Following { source, keys, leases, follower }.run(signals).await?,
+            Phase::Follow(follower) => {
+                Following { source, keys, leases, follower, access }.run(signals).await?
+            }
         }
         Ok(())
     }
@@ -417,7 +458,6 @@ impl Import {
             exact,
             std::mem::take(&mut self.baseline),
         );
-        self.was_exact = exact.is_some();
         self.phase = Phase::Follow(follower.into());
     }
 
@@ -455,8 +495,7 @@ impl Import {
         };
         println!(
             "WARNING: revisions can't be kept, because {reason}. {watches}. A transaction that compares a \
-             revision fails until the client reads the key again. The order of a lock's waiters may \
-             change, so its holder and waiters must release it before they move"
+             revision fails until the client reads the key again"
         );
         Ok(())
     }
@@ -464,7 +503,9 @@ impl Import {
     /// Prepares the next attempt, or returns the error if there is no use in one.
     async fn recover(&mut self, error: anyhow::Error) -> Result<()> {
         if source::is_compacted(&error) {
-            self.start_over();
+            self.start_over(None);
+        } else if let Some(Inexact(reason)) = error.downcast_ref() {
+            self.start_over(Some(reason.clone()));
         } else if let Some((_, text)) = source::status(&error) {
             if text.contains("permission denied") || text.contains("authentication failed") {
                 return Err(error);
@@ -484,21 +525,30 @@ impl Import {
         Ok(())
     }
 
-    /// etcd has compacted a revision that is needed.
-    fn start_over(&mut self) {
+    /// Copies all keys again, for this reason, or because etcd has compacted a revision that is
+    /// needed.
+    fn start_over(&mut self, reason: Option<String>) {
         let Phase::Follow(follower) = &mut self.phase else {
             println!("etcd has compacted the revision that was being copied; starting over");
             return;
         };
-        let forgotten = format!("etcd has compacted revision {}", follower.revision());
+        let reason = reason.unwrap_or_else(|| format!("etcd has compacted revision {}", follower.revision()));
         self.baseline = follower.take_baseline();
-        if self.was_exact {
-            self.baseline.set_start(Start::Exact(follower.exact_revision()));
-            self.phase = Phase::Overwrite(Some(forgotten));
+        if let Some(revision) = follower.exact_revision() {
+            self.baseline.set_start(Start::Exact(revision));
+            self.phase = Phase::Overwrite(Some(reason));
         } else {
-            println!("{forgotten}: copying all keys from etcd again");
+            println!("{reason}: copying all keys from etcd again");
             self.baseline.set_start(Start::Unknown);
             self.phase = Phase::Overwrite(None);
         }
     }
+}
+
+fn refusal_to_drop_revisions(reason: &str) -> String {
+    format!(
+        "etcd's revisions can't be kept, because {reason}\nhint: import all keys into a new cluster, as its \
+         administrator. Or add --without-revisions (and --resume, if some keys are copied), and restart \
+         each client when you move it, because the revisions that it knows become invalid"
+    )
 }

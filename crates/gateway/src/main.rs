@@ -4,18 +4,16 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
-use synod_client::KeyRange;
 use synod_console::cluster::{ClusterFlags, check_listen};
 use synod_console::{Shutdown, eprintln, log};
 use synod_gateway::composition::{is_own_address, run_program};
 use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
-use synod_gateway::import::{Import, compare};
+use synod_gateway::import::{Import, ImportOptions, compare};
 use synod_gateway::settings::Settings;
 use synod_gateway::{ListenConfig, Server, like_etcd};
 use synod_link::check_gateway_credentials;
-use synod_operator::restore::FirstCopy;
+use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
-use synod_protocol::{Cluster, ClusterVersion};
 
 /// Where clients connect if the cluster file names no gateway.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:2379";
@@ -53,25 +51,16 @@ const AFTER_HELP: &str = "synod-gateway --like-etcd FLAGS runs a complete member
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Copy keys and leases from a running etcd, and follow its changes until Ctrl-C, so that
-    /// clients can move without a restart. Revisions are preserved if all keys are imported into a
-    /// new cluster. Exits with code 0 only if the copy is complete
+    /// clients can move without a restart. It preserves the revisions, which needs a new cluster.
+    /// Exits with code 0 only if the copy is complete
     Import {
         /// The etcd endpoint, such as 10.0.0.7:2379 or https://10.0.0.7:2379, or a comma-separated
         /// list of endpoints
         endpoint: String,
-        /// Copy only the keys with this prefix
-        #[arg(default_value = "")]
-        prefix: String,
+        #[command(flatten)]
+        what: ImportOptions,
         #[command(flatten)]
         options: ConnectOptions,
-        /// Resume an interrupted import: make Synod's keys with this prefix the same as etcd's.
-        /// It stops if that might undo what a client has written at Synod
-        #[arg(long)]
-        resume: bool,
-        /// Allow deleting and overwriting keys that clients wrote to Synod, or that were imported
-        /// from another etcd
-        #[arg(long, requires = "resume")]
-        discard_synod_writes: bool,
     },
     /// Compare the keys, values, revisions and leases of a running etcd and Synod at one revision,
     /// and list the differences. Changes nothing. Exits with code 1 if there are differences
@@ -88,6 +77,9 @@ enum Command {
         /// revisions
         #[arg(long)]
         without_revisions: bool,
+        /// Don't fail if etcd requires credentials and Synod doesn't
+        #[arg(long)]
+        without_authentication: bool,
     },
 }
 
@@ -151,29 +143,23 @@ async fn run(flags: Flags) -> Result<()> {
     }
 
     match flags.command {
-        Some(Command::Import { endpoint, prefix, options, resume, discard_synod_writes }) => {
+        Some(Command::Import { endpoint, what, options }) => {
             tell_operator(&format!("importing into the cluster {:?} ({})", cluster.name, file.display()));
             let prepare = async {
                 let source = EtcdClient::connect_with(&endpoint, &options).await?;
-                if prefix.is_empty() && settings.initial_cluster_version >= ClusterVersion::V4 {
-                    Import::check_source(&source, &KeyRange::all()).await?;
-                    FirstCopy::form(&cluster, &settings, tell_operator).await?;
-                }
-                Import::prepare_with(cluster, source, prefix.into(), resume).await
+                Import::form(&cluster, &settings, &source, &what, tell_operator).await?;
+                Import::prepare(cluster, source, &what).await
             };
             let mut import =
                 stop.run_until_requested(prepare).await.context("stopped before anything was copied")??;
-            if discard_synod_writes {
-                import.discard_synod_writes();
-            }
             import.run_until(stop.requested()).await?;
             ensure!(import.is_complete(), "the import is incomplete: don't move any client to Synod yet");
             return Ok(());
         }
-        Some(Command::Compare { endpoint, prefix, options, without_revisions }) => {
+        Some(Command::Compare { endpoint, prefix, options, without_revisions, without_authentication }) => {
             let compare = async {
                 let source = EtcdClient::connect_with(&endpoint, &options).await?;
-                compare(cluster, &source, prefix.into(), !without_revisions).await
+                compare(cluster, &source, prefix.into(), !without_revisions, !without_authentication).await
             };
             let is_same = stop
                 .run_until_requested(compare)

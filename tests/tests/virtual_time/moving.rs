@@ -3,6 +3,7 @@
 mod leases;
 mod outages;
 mod own_writes;
+mod revisions;
 mod snapshot;
 
 use std::time::Duration;
@@ -18,11 +19,11 @@ use synod_client::{
     CallError, Client, Consistency, Failure, KeyRange, KeyValue, LeaseId, Refusal, Revision, WatchEvent,
 };
 use synod_gateway::etcd_client::EtcdClient;
-use synod_gateway::import::{Import, compare};
+use synod_gateway::import::{Import, ImportOptions, compare};
 use synod_protocol::ClientId;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::gateway::server::Gateway;
 use crate::seeds::for_several_seeds;
@@ -48,6 +49,21 @@ impl Running {
         self.0.send(()).unwrap();
         self.1.await.unwrap().unwrap();
     }
+
+    /// Waits until the import fails by itself, and returns the error.
+    async fn error(self) -> String {
+        let ended = timeout(40 * SECOND, self.1).await.expect("the import goes on");
+        format!("{:#}", ended.unwrap().unwrap_err())
+    }
+}
+
+/// The options of an import that may drop the revisions.
+fn options(prefix: &str, resume: bool) -> ImportOptions {
+    ImportOptions { prefix: prefix.into(), resume, without_revisions: true, ..Default::default() }
+}
+
+fn discarding(prefix: &str) -> ImportOptions {
+    ImportOptions { discard_synod_writes: true, ..options(prefix, true) }
 }
 
 impl Move {
@@ -59,16 +75,15 @@ impl Move {
     }
 
     fn import(&self, prefix: &'static str, resumes: bool) -> Running {
-        self.import_with(prefix, resumes, |_| {})
+        self.import_with(options(prefix, resumes))
     }
 
-    fn import_with(&self, prefix: &'static str, resumes: bool, adjust: fn(&mut Import)) -> Running {
+    fn import_with(&self, options: ImportOptions) -> Running {
         let (cluster, address) = (self.to.cluster.clone(), self.etcd.address().to_string());
         let (stop, stopped) = oneshot::channel();
         let import = self.from.hosts.spawn_on(IMPORTER, async move {
             let source = EtcdClient::connect(&address).await?;
-            let mut import = Import::prepare_with(cluster, source, prefix.into(), resumes).await?;
-            adjust(&mut import);
+            let mut import = Import::prepare(cluster, source, &options).await?;
             import.run_until(async { drop(stopped.await) }).await
         });
         Running(stop, import)
@@ -76,7 +91,7 @@ impl Move {
 
     async fn is_same(&self, with_revisions: bool) -> bool {
         let source = EtcdClient::connect(self.etcd.address()).await.unwrap();
-        compare(self.to.cluster.clone(), &source, Bytes::new(), with_revisions).await.unwrap()
+        compare(self.to.cluster.clone(), &source, Bytes::new(), with_revisions, true).await.unwrap()
     }
 
     /// Waits until the key is copied, and the import follows.
@@ -153,7 +168,7 @@ fn an_import_keeps_every_revision_through_restarts_cuts_and_a_compaction() {
                     site.old.compact(revision(&site.old).await).await.unwrap();
                 }
                 // A lease may have ended at etcd meanwhile.
-                import = site.import_with("", true, Import::discard_synod_writes);
+                import = site.import_with(discarding(""));
             }
         }
         let copied = revision(&site.new).await;
@@ -268,23 +283,18 @@ fn where_revisions_can_not_be_kept_a_moved_watch_is_not_silent_and_tokens_rise()
 }
 
 #[test]
-fn changes_are_still_copied_once_both_stores_are_written_to_and_none_of_synods_is_undone() {
+fn an_import_stops_once_both_stores_are_written_to() {
     for_seeds(async || {
-        let site = Move::prepare("").await;
-        site.old.put("a", "").await.unwrap();
-        let import = site.import("", false);
-        site.wait_for("a").await;
-        site.new.put("own", "").await.unwrap();
-        site.old.put("b", "").await.unwrap();
-        site.wait_for("b").await;
-        site.from.hosts.link(IMPORTER, site.etcd.host).both_ways().cut().reset();
-        for _ in 0..3 {
-            site.old.compact(site.old.put("c", "").await.unwrap().value).await.unwrap();
+        for prefix in ["", "k"] {
+            let site = Move::prepare("").await;
+            site.old.put("k", "").await.unwrap();
+            let import = site.import(prefix, false);
+            site.wait_for("k").await;
+            site.new.put("k", "own").await.unwrap();
+            site.old.put("k", "etcd's").await.unwrap();
+            assert!(import.error().await.contains("DIVERGED"));
+            assert_eq!(site.new.get("k").await.unwrap().value.unwrap(), "own");
         }
-        site.from.hosts.heal();
-        let error = import.1.await.unwrap().unwrap_err().to_string();
-        assert!(error.contains("Synod has changes of its own"), "{error}");
-        assert!(site.new.get("own").await.unwrap().value.is_some());
     });
 }
 

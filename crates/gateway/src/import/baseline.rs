@@ -17,7 +17,7 @@ use synod_operator::text::{escape, excerpt};
 use synod_protocol::wire;
 
 pub(super) const ADVICE: &str = "hint: if no client has moved to Synod yet, or their writes can be discarded, run the import again \
-     with --resume --discard-synod-writes";
+     with --resume --discard-synod-writes --without-revisions";
 const STOPPED: &str = "Synod has changes of its own, which the copy would undo, so the import has stopped";
 
 /// The state in which Synod is expected to be when the import starts to overwrite its keys.
@@ -27,9 +27,8 @@ pub(super) enum Start {
     #[default]
     NoKeys,
     /// The import has so far reproduced etcd's revision numbers exactly, and has left Synod at this
-    /// revision. `None` if the import began that way, but the revision numbers of the two stores
-    /// have since diverged.
-    Exact(Option<Revision>),
+    /// revision.
+    Exact(Revision),
     /// The state is unknown. A [survey](super::survey) must first compare Synod's records with
     /// etcd's history, to look for clients' writes.
     Unknown,
@@ -82,7 +81,7 @@ pub(super) fn fingerprint(bytes: &Bytes) -> u64 {
 
 impl Baseline {
     pub(super) fn set_start(&mut self, start: Start) {
-        if let Start::Exact(Some(revision)) = start {
+        if let Start::Exact(revision) = start {
             self.own_until = revision;
         }
         self.start = start;
@@ -98,11 +97,6 @@ impl Baseline {
 
     pub(super) fn needs_survey(&self) -> bool {
         self.start == Start::Unknown && !self.is_waived
-    }
-
-    /// Records that all changes up to `revision` were made by the import.
-    pub(super) fn claim_until(&mut self, revision: Revision) {
-        self.own_until = revision;
     }
 
     pub(super) fn set_first_copy(&mut self, revision: i64) {
@@ -186,7 +180,7 @@ impl Baseline {
             Start::NoKeys => client.list(keys.clone()).count().await? == 0,
             Start::Exact(exact) => {
                 let current = client.record("", Consistency::Linearizable).await?.value.revision;
-                exact == Some(current) || self.skips.contains(&current)
+                exact == current || self.skips.contains(&current)
             }
         };
         ensure!(

@@ -12,10 +12,11 @@ use synod_operator::text::{escape, excerpt};
 use synod_protocol::Cluster;
 use tokio::time::{Instant, sleep};
 
+use super::access::{AccessCheck, report_missing_users};
 use super::attachments::Attachments;
+use super::destination;
 use super::leases::for_each;
 use super::source::{self, Pages, range_of};
-use super::{destination, left_out};
 use crate::api::etcdserverpb::KeyValue;
 use crate::convert::{etcd_revision, key_value, parse_lease_id};
 use crate::etcd_client::EtcdClient;
@@ -34,13 +35,15 @@ pub(super) struct Compared {
 /// Compares the two stores, and prints the differences. Returns true if there are none.
 ///
 /// # Errors
-/// If a store doesn't respond, or compacts the revision during the comparison.
+/// If a store doesn't respond, or compacts the revision during the comparison. Unless
+/// `with_authentication` is false, also if etcd requires credentials and Synod doesn't.
 #[doc(hidden)]
 pub async fn compare(
     cluster: Cluster,
     source: &EtcdClient,
     prefix: Bytes,
     with_revisions: bool,
+    with_authentication: bool,
 ) -> Result<bool> {
     let client = destination::connect(cluster);
     let keys = range_of(prefix);
@@ -55,9 +58,11 @@ pub async fn compare(
         read.map(|read| read.value.revision).context("the request to Synod failed")
     };
 
+    let wanted = at_etcd().await?;
+    AccessCheck::pass(&client, source, &keys, !with_authentication).await?;
+
     // Give a running import time to reach etcd's current revision. Keep waiting for as long as
     // Synod's revision advances.
-    let wanted = at_etcd().await?;
     let (mut in_synod, mut progress_at) = (at_synod().await?, Instant::now());
     while with_revisions && etcd_revision(in_synod) < wanted && progress_at.elapsed() < MAX_IMPORT_LAG {
         sleep(POLL_INTERVAL).await;
@@ -95,7 +100,7 @@ pub async fn compare(
     differing.iter().for_each(|(lease, what)| println!("lease {lease}: {what}"));
     differences += differing.len() as u64;
 
-    left_out::warn(&client, source).await;
+    report_missing_users(&client, source).await;
     if differences > 0 {
         println!(
             "different: {differences} keys or leases differ; etcd has {count} keys at revision {revision}, and {leases} leases"

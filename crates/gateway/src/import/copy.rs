@@ -1,7 +1,7 @@
 //! The first phase of an import (a live migration from etcd): copies etcd's keys into Synod, as
 //! they were at one revision. There are two ways to do so. `load` preserves the keys' revisions,
-//! but needs a cluster that has never been written to. `overwrite` uses ordinary writes, so the
-//! keys get new revisions.
+//! but needs a cluster that has never been written to. `Overwrite` uses ordinary writes, so the
+//! keys get new revisions. It keeps the order of their creation, on which locks and queues rely.
 //!
 //! Both update the `Baseline`, which records what the import has written, so that the import can
 //! tell its own writes from clients' writes.
@@ -9,30 +9,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use futures::future::join_all;
+use bytes::Bytes;
 use synod_client::txn::{Action, Txn};
-use synod_client::{Client, KeyRange, KeyValue, LeaseId};
+use synod_client::{Client, Consistency, KeyRange, KeyValue, LeaseId, Revision};
 use synod_console::{eprintln, println};
 use synod_operator::restore::FirstCopy;
-use synod_protocol::{Lineage, wire};
+use synod_protocol::Lineage;
+use synod_protocol::command::{AdminCommand, FollowStep};
 
+use super::access::AccessCheck;
 use super::attachments::Attachments;
 use super::baseline::{Baseline, Start};
-use super::follower::put;
+use super::destination::load_id;
+use super::follower::{ACTION_BYTES, BATCH_BYTES, SPARE_BYTES, put};
 use super::leases::{ENDED_TTL, LeaseCopies, for_each};
 use super::source::{self, Life, Page, Pages};
+use crate::api::etcdserverpb::RangeRequest;
 use crate::convert::{parse_lease_id, parse_revision, stored_key_value};
 use crate::etcd_client::EtcdClient;
 
-/// Maximum number of ordinary writes in flight.
-const MAX_CALLS: usize = 1_000;
-
-/// Returns an ID for the copy of this etcd cluster at this revision. Synod stores the ID in its
-/// lineage (the record of where its data came from). A resumed import uses the ID to check that it
-/// is reading from the same etcd.
-pub(super) fn load_id(cluster_id: u64, revision: i64) -> u64 {
-    wire::hash_of(&("import", cluster_id, revision)) as u64
-}
+/// `Overwrite` reports its progress after this many keys.
+const PROGRESS_KEYS: usize = 20_000;
 
 /// Loads the whole store, as a restore does. Returns the etcd revision that was copied, and the
 /// keys' leases.
@@ -41,10 +38,11 @@ pub(super) async fn load(
     source: &EtcdClient,
     leases: &LeaseCopies,
     baseline: &mut Baseline,
+    access: &AccessCheck,
 ) -> Result<(i64, Attachments)> {
     let all = KeyRange::all();
     let header = source::header(source, &all, 0).await?;
-    let id = load_id(header.cluster_id, header.revision);
+    let id = load_id(header.cluster_id, header.revision, access.has_login());
     let mut lineage =
         Lineage::of_etcd(id, parse_revision(header.revision).unwrap_or_default(), header.raft_term);
     lineage.is_import = true;
@@ -76,9 +74,10 @@ pub(super) async fn load(
     // compacted them. Check before `copy.end()`, because Synod then starts to serve clients, and
     // the load can't start over.
     source::header(source, &all, header.revision).await?;
+    access.check_etcd(source).await?;
 
     // Update the baseline first, because `end` may take effect even if its reply is lost.
-    baseline.set_start(Start::Exact(Some(lineage.revision)));
+    baseline.set_start(Start::Exact(lineage.revision));
     copy.end().await?;
 
     for (lease, life) in lives {
@@ -87,59 +86,171 @@ pub(super) async fn load(
     Ok((header.revision, attachments))
 }
 
-/// Makes Synod's keys in the range `keys` equal to etcd's, with ordinary writes. Keys that are
-/// already equal aren't written. Returns the etcd revision that was copied, and the keys' leases.
-pub(super) async fn overwrite(
-    client: &Client,
-    source: &EtcdClient,
-    leases: &LeaseCopies,
-    keys: &KeyRange,
-    baseline: &mut Baseline,
-) -> Result<(i64, Attachments)> {
-    let revision = source::header(source, keys, 0).await?.revision;
-    let mut pages = Pages::new(keys, revision);
-    let mut attachments = Attachments::default();
-    baseline.on_overwriting();
+/// A key that `Overwrite` may have to write. Its value is read again later, to bound the memory.
+#[derive(Debug)]
+struct Planned {
+    key: Bytes,
+    /// The key's create revision in etcd, and in Synod if it exists there.
+    created: i64,
+    created_at_synod: Option<Revision>,
+    /// Whether Synod has the key with the same value and lease, and in its place in the order.
+    is_done: bool,
+    /// Whether Synod has created the key too early, so that it must be deleted first.
+    is_misplaced: bool,
+    /// An upper bound for the size of the key's changes in a command.
+    bytes: usize,
+}
 
-    while let Some(Page { keys, kvs, progress }) = pages.next(source).await? {
-        kvs.iter().for_each(|kv| attachments.add(kv));
-        leases
-            .ensure(source, BTreeSet::from_iter(kvs.iter().filter_map(|kv| parse_lease_id(kv.lease))))
-            .await?;
+/// Makes Synod's keys equal to etcd's, with ordinary writes.
+pub(super) struct Overwrite<'a> {
+    pub(super) client: &'a Client,
+    pub(super) source: &'a EtcdClient,
+    pub(super) leases: &'a LeaseCopies,
+    pub(super) baseline: &'a mut Baseline,
+    /// Whether the cluster accepts `Follow` commands from this import.
+    pub(super) can_batch: bool,
+}
 
-        // Start with a put for each of etcd's keys. Drop the puts that would change nothing, and
-        // add a delete for each key that only Synod has.
-        let mut actions = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), put(kv))));
-        let mut local = client.list(keys);
-        while let Some(found) = local.next().await? {
-            let KeyValue { key, record } = &found;
-            let same = Action::Put { key: key.clone(), value: record.value.clone(), lease: record.lease };
-            if *actions.entry(key.clone()).or_insert(Action::Delete(KeyRange::one(key.clone()))) == same {
-                actions.remove(key);
-                baseline.claim(key, &record.value, record.lease);
-            } else {
-                baseline.check_record(&found)?;
+impl Overwrite<'_> {
+    /// Copies the range `keys`. Keys that are already equal and in order aren't written. Returns the
+    /// etcd revision that was copied, and the keys' leases.
+    pub(super) async fn run(
+        mut self,
+        keys: &KeyRange,
+        access: &mut AccessCheck,
+    ) -> Result<(i64, Attachments)> {
+        let revision = source::header(self.source, keys, 0).await?.revision;
+        access.check(self.source).await?;
+        self.baseline.on_overwriting();
+
+        let (mut planned, attachments) = self.plan(keys, revision).await?;
+        put_in_order(&mut planned);
+        planned.retain(|key| !key.is_done);
+
+        let mut done = 0;
+        while done < planned.len() {
+            let count = self.batch_length(planned[done..].iter().map(|key| key.bytes));
+            self.copy(&planned[done..done + count], revision).await?;
+            done += count;
+            if done == planned.len() || done % PROGRESS_KEYS < count {
+                println!("{done} keys copied of {}, as of revision {revision}", planned.len());
             }
         }
 
-        // Record the values as the import's own before writing them, because a write may take
-        // effect even if its reply is lost.
-        for action in actions.values() {
-            if let Action::Put { key, value, lease } = action {
-                baseline.claim(key, value, *lease);
-            }
-        }
-
-        for batch in Vec::from_iter(actions.into_values()).chunks(MAX_CALLS) {
-            // Let all writes of the batch finish before an error is returned.
-            let results =
-                join_all(batch.iter().map(|action| client.txn(Txn::new().then(action.clone())))).await;
-            results.into_iter().try_for_each(|result| result.map(drop))?;
-            batch.iter().for_each(|action| baseline.on_taken(action));
-        }
-        println!("{progress}");
+        self.baseline.on_overwritten();
+        Ok((revision, attachments))
     }
 
-    baseline.on_overwritten();
-    Ok((revision, attachments))
+    /// Compares the stores, and copies the leases. Deletes the keys that only Synod has.
+    async fn plan(&mut self, keys: &KeyRange, revision: i64) -> Result<(Vec<Planned>, Attachments)> {
+        let mut pages = Pages::new(keys, revision);
+        let mut attachments = Attachments::default();
+        let mut planned = Vec::new();
+        while let Some(Page { keys, kvs, .. }) = pages.next(self.source).await? {
+            kvs.iter().for_each(|kv| attachments.add(kv));
+            let leases = BTreeSet::from_iter(kvs.iter().filter_map(|kv| parse_lease_id(kv.lease)));
+            self.leases.ensure(self.source, leases).await?;
+
+            let first = planned.len();
+            planned.extend(kvs.iter().map(|kv| Planned {
+                // A slice would keep its whole page in memory.
+                key: Bytes::copy_from_slice(&kv.key),
+                created: kv.create_revision,
+                created_at_synod: None,
+                is_done: false,
+                is_misplaced: false,
+                bytes: 2 * ACTION_BYTES + 3 * kv.key.len() + kv.value.len(),
+            }));
+
+            let mut extra = Vec::new();
+            let mut local = self.client.list(keys);
+            while let Some(found) = local.next().await? {
+                let KeyValue { key, record } = &found;
+                let Ok(at) = kvs.binary_search_by(|kv| kv.key.cmp(key)) else {
+                    self.baseline.check_record(&found)?;
+                    extra.push(Action::Delete(KeyRange::one(key.clone())));
+                    continue;
+                };
+                let is_same = kvs[at].value == record.value && parse_lease_id(kvs[at].lease) == record.lease;
+                if is_same {
+                    self.baseline.claim(key, &record.value, record.lease);
+                }
+                self.baseline.check_record(&found)?;
+                planned[first + at].created_at_synod = Some(record.stamp.created);
+                planned[first + at].is_done = is_same;
+            }
+
+            let client = self.client;
+            let delete = |action| async move { Ok(client.txn(Txn::new().then(action)).await?) };
+            for_each(extra.clone(), delete).await?;
+            extra.iter().for_each(|action| self.baseline.on_taken(action));
+        }
+        Ok((planned, attachments))
+    }
+
+    /// The number of keys with these sizes that fit into one command.
+    fn batch_length(&self, sizes: impl Iterator<Item = usize>) -> usize {
+        let mut bytes = 0;
+        let has_space = |size: &usize| {
+            bytes += size;
+            bytes <= BATCH_BYTES.get().min(SPARE_BYTES)
+        };
+        sizes.take_while(has_space).count().max(1)
+    }
+
+    /// Writes these keys in order, with the values that they have in etcd at `revision`.
+    async fn copy(&mut self, batch: &[Planned], revision: i64) -> Result<()> {
+        let (client, source) = (self.client, self.source);
+        let read = |key: Bytes| async move {
+            let request = RangeRequest { revision, ..Default::default() };
+            let in_etcd = source.range(&KeyRange::one(key.clone()), request).await?.kvs.pop();
+            let in_synod = client.record(key.clone(), Consistency::Linearizable).await?.value.record;
+            Ok((in_etcd, in_synod.map(|record| KeyValue { key, record })))
+        };
+        let records = for_each(Vec::from_iter(batch.iter().map(|it| it.key.clone())), read).await?;
+
+        let mut actions = Vec::new();
+        for (planned, (in_etcd, in_synod)) in batch.iter().zip(records) {
+            in_synod.map_or(Ok(()), |found| self.baseline.check_record(&found))?;
+            if planned.is_misplaced {
+                actions.push(Action::Delete(KeyRange::one(planned.key.clone())));
+            }
+            if let Some(kv) = in_etcd {
+                // The value is claimed first, because a write may take effect without a reply.
+                self.baseline.claim(&kv.key, &kv.value, parse_lease_id(kv.lease));
+                actions.push(put(kv));
+            }
+        }
+
+        // Concurrent requests may take effect in any order, but the steps of a command can't.
+        let mut rest = &actions[..];
+        while let [first, ..] = rest {
+            let taken = if self.can_batch {
+                let steps = rest.iter().map(|action| FollowStep::Change(vec![action.clone()])).collect();
+                self.leases.follow(AdminCommand::Follow { after: None, steps }).await? as usize
+            } else {
+                self.client.txn(Txn::new().then(first.clone())).await.map(|_| 1)?
+            };
+            rest = &rest[taken.min(rest.len())..];
+        }
+        actions.iter().for_each(|action| self.baseline.on_taken(action));
+        Ok(())
+    }
+}
+
+/// Sorts the keys in the order in which etcd has created them. A key that Synod has can stay only
+/// if Synod has created all earlier keys before it. The others are marked as misplaced.
+fn put_in_order(planned: &mut [Planned]) {
+    // Keys of one etcd revision have no order, so those that Synod has come first.
+    planned.sort_by_key(|key| (key.created, key.created_at_synod.is_none(), key.created_at_synod));
+    let is_next = |pair: &[Planned]| {
+        let is_tie = pair[0].created == pair[1].created;
+        pair[0].created_at_synod.zip(pair[1].created_at_synod).is_some_and(|(one, next)| is_tie || one < next)
+    };
+    let in_place = 1 + planned.windows(2).take_while(|pair| is_next(pair)).count();
+
+    for key in planned.iter_mut().skip(in_place) {
+        key.is_misplaced = key.created_at_synod.is_some();
+        key.is_done = false;
+    }
 }

@@ -8,7 +8,7 @@ use synod_client::txn::Txn;
 use synod_client::{Client, Options};
 use synod_console::println;
 use synod_operator::ScopedCluster;
-use synod_protocol::{Cluster, LearnerId, Lineage};
+use synod_protocol::{Cluster, LearnerId, Lineage, wire};
 use tokio::time::sleep;
 
 /// The timeout of each request to Synod.
@@ -18,6 +18,13 @@ pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) fn connect(cluster: Cluster) -> Client {
     Client::connect(cluster, Options { deadline: REQUEST_TIMEOUT })
+}
+
+/// Returns an ID for the copy of this etcd cluster at this revision, which Synod stores in its
+/// lineage. It shows a resumed import whether it is reading from the same etcd, and whether Synod
+/// had authentication enabled when the copy began.
+pub(super) fn load_id(cluster_id: u64, revision: i64, has_login: bool) -> u64 {
+    wire::hash_of(&("import", cluster_id, revision)) as u64 ^ u64::from(has_login)
 }
 
 /// Returns the cluster's lineage (the record of where its data came from), if an import has loaded

@@ -10,25 +10,24 @@
 //! exact, each command states the revision at which it expects Synod to be. If a client has written
 //! to Synod, the revision differs, and Synod rejects the command.
 //!
-//! The copy has then *diverged*. It also diverges if a revision can't be replayed unchanged. etcd's
-//! changes are still copied after that, but the two stores number their revisions differently.
+//! The stores have then *diverged*, and the import stops. If a revision can't be replayed unchanged,
+//! the follower ends with [`Inexact`], and the keys can only be copied again without revisions.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use synod_client::txn::{Action, Txn};
 use synod_client::{
     CallError, Client, Consistency, Failure, KeyRange, LeaseId, Limits, Refusal, Revision, Slot,
 };
-use synod_console::println;
 use synod_operator::text::{escape, excerpt};
 use synod_protocol::command::{AdminCommand, FollowStep, check_lengths};
 use synod_protocol::metamorphic::Cap;
 
 use super::attachments::Attachments;
-use super::baseline::Baseline;
+use super::baseline::{ADVICE, Baseline};
 use super::destination::wait_for_synod;
 use super::leases::{Fate, LeaseCopies, for_each};
 use crate::api::etcdserverpb::event::EventType;
@@ -37,14 +36,33 @@ use crate::convert::{etcd_revision, parse_lease_id};
 use crate::etcd_client::EtcdClient;
 
 /// An upper bound for the encoded size of one change, excluding its keys and its value.
-const ACTION_BYTES: usize = 32;
+pub(super) const ACTION_BYTES: usize = 32;
 /// The number of bytes by which a command may exceed the cluster's maximum value size.
-const SPARE_BYTES: usize = 60 << 10;
+pub(super) const SPARE_BYTES: usize = 60 << 10;
 /// Several revisions are batched into one command up to this size.
-const BATCH_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
+pub(super) const BATCH_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
 /// Maximum number of changes in an ordinary transaction, and in each part of a revision that is
 /// split. Every cluster version accepts a transaction of this size.
 const MAX_CHANGES: usize = 256;
+
+/// The error of an exact copy that can't stay exact, with the reason. Synod is unchanged since
+/// [`Follower::exact_revision`].
+#[derive(Debug)]
+pub(super) struct Inexact(pub(super) String);
+
+impl std::fmt::Display for Inexact {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The error that stops an import because both stores have changed.
+fn diverged(reason: &str) -> anyhow::Error {
+    anyhow!(
+        "THE TWO STORES HAVE DIVERGED, so the import has stopped: {reason}. A lock can have a holder in each \
+         store, so stop the clients of one of them. `synod-gateway compare` shows what differs\n{ADVICE}"
+    )
+}
 
 /// A step that is waiting to be sent to Synod. It is one etcd revision, or a part of one.
 #[derive(Debug)]
@@ -54,10 +72,6 @@ struct PlannedStep {
     /// One key that the step changes, and its new value, or `None` for a delete. Reading this key
     /// shows whether the step has taken effect.
     witness: (Bytes, Option<Bytes>),
-    /// If the step uses range deletes, this holds the revision's original changes, with one delete
-    /// per key. They are sent instead if the copy diverges, because the ranges might then include
-    /// keys that clients have written.
-    single_key_actions: Option<Vec<Action<Bytes>>>,
     /// If the step ends a lease: one delete for each key that the lease had in etcd. These deletes
     /// aren't sent. They only show which keys the step removes.
     deletes: Vec<Action<Bytes>>,
@@ -81,8 +95,6 @@ pub(super) struct Follower {
     /// Synod's revision before the pending steps, or `None` if the copy isn't exact.
     exact: Option<Revision>,
     baseline: Baseline,
-    /// Whether the follower has printed the warning that the two stores have diverged.
-    has_diverged: bool,
 }
 
 fn size(action: &Action<Bytes>) -> usize {
@@ -124,13 +136,7 @@ impl PlannedStep {
     fn change(actions: Vec<Action<Bytes>>) -> PlannedStep {
         let bytes = actions.iter().map(size).sum();
         let witness = witness(&actions);
-        PlannedStep {
-            step: FollowStep::Change(actions),
-            bytes,
-            witness,
-            single_key_actions: None,
-            deletes: Vec::new(),
-        }
+        PlannedStep { step: FollowStep::Change(actions), bytes, witness, deletes: Vec::new() }
     }
 }
 
@@ -157,7 +163,6 @@ impl Follower {
             pending: VecDeque::new(),
             exact,
             baseline,
-            has_diverged: false,
         }
     }
 
@@ -180,11 +185,6 @@ impl Follower {
         self.exact.is_some()
     }
 
-    /// Whether the follower has detected that the two stores have diverged.
-    pub(super) fn has_diverged(&self) -> bool {
-        self.has_diverged
-    }
-
     /// Synod's revision after the applied steps, if the copy is still exact.
     pub(super) fn exact_revision(&self) -> Option<Revision> {
         self.exact
@@ -199,6 +199,19 @@ impl Follower {
         self.leases.end_unused(|lease| self.attachments.has_keys(lease)).await
     }
 
+    /// Fails if Synod has another number of keys in the range than etcd. An exact copy notices a
+    /// client's write by Synod's revision, but any other copy sees only the keys that etcd changes.
+    pub(super) async fn check_count(&self, keys: &KeyRange) -> Result<()> {
+        // Without `Follow`, the keys of an expired lease stay in Synod for a while.
+        if self.is_exact() || !self.can_batch {
+            return Ok(());
+        }
+        let at_synod = self.client.list(keys.clone()).count().await?;
+        let at_etcd = self.key_count();
+        ensure!(at_synod == at_etcd, diverged(&format!("Synod has {at_synod} keys, and etcd has {at_etcd}")));
+        Ok(())
+    }
+
     /// Applies `events`, which must consist of complete revisions. After an error, the caller must
     /// resume with the events after [`Follower::revision`].
     pub(super) async fn apply(&mut self, source: &EtcdClient, events: Vec<Event>) -> Result<()> {
@@ -211,7 +224,7 @@ impl Follower {
             let revision = revision_of(&same[0]);
             if revision != self.revision + 1 && self.is_exact() {
                 self.flush(source).await?;
-                self.diverge(&format!("etcd has skipped from revision {} to {revision}", self.revision));
+                bail!(Inexact(format!("etcd has skipped from revision {} to {revision}", self.revision)));
             }
 
             let action = |event: &Event| {
@@ -239,7 +252,7 @@ impl Follower {
     /// - A put that exceeds Synod's size limits is dropped. If the key is still too large in etcd's
     ///   current state, this function fails instead.
     ///
-    /// Dropping a change makes the copy diverge.
+    /// An exact copy can drop no change, and fails instead.
     ///
     /// If etcd has granted a lease ID again with a different TTL, this function also recreates that
     /// lease in Synod.
@@ -271,22 +284,18 @@ impl Follower {
             let (key, value) = witness(std::slice::from_ref(&action));
             let name = || excerpt(&escape(&key));
             if !seen.insert(key.clone()) {
-                reason = Some(format!(
-                    "revision {revision} changes {} twice, and only the last change is copied",
-                    name()
-                ));
+                reason = Some(format!("revision {revision} changes {} twice", name()));
             } else if let Some(Err(refusal)) = value.map(|value| check_lengths(&limits, &key, &value)) {
                 let current = source.range(&KeyRange::one(key.clone()), RangeRequest::default()).await?;
                 ensure!(
                     current.kvs.iter().all(|kv| check_lengths(&limits, &kv.key, &kv.value).is_ok()),
                     "can't import {}: {refusal}\nhint: raise the limit and run the import again with \
                      --resume, or import into a new cluster with higher [limits]. You can also change or \
-                     delete the key in etcd and use --resume, but then later revisions aren't preserved",
+                     delete the key in etcd and use --resume --without-revisions",
                     name()
                 );
                 reason = Some(format!(
-                    "in revision {revision}, the write to {} exceeds Synod's size limits, so that write was \
-                     left out",
+                    "in revision {revision}, the write to {} exceeds Synod's size limits",
                     name()
                 ));
             } else {
@@ -294,9 +303,11 @@ impl Follower {
             }
         }
 
-        if let Some(reason) = reason {
+        if let Some(reason) = reason
+            && self.is_exact()
+        {
             self.flush(source).await?;
-            self.diverge(&reason);
+            bail!(Inexact(reason));
         }
         kept.reverse();
         Ok(kept)
@@ -332,7 +343,6 @@ impl Follower {
                 step: FollowStep::End { lease, unless_renewed_since },
                 bytes: ACTION_BYTES,
                 witness: witness(&actions),
-                single_key_actions: None,
                 deletes: actions.clone(),
             };
             let planned = match self.leases.fate(source, lease, !fits).await? {
@@ -341,9 +351,7 @@ impl Follower {
                 Fate::Expired if !self.leases.is_own(lease) => None,
                 Fate::Expired if self.can_batch => Some(end(Some(Slot::ZERO))),
                 Fate::Expired => {
-                    if self.leases.is_held(lease).await {
-                        self.warn_expired_but_held(lease);
-                    }
+                    ensure!(!self.leases.is_held(lease).await, expired_but_held(lease));
                     self.leases.release(lease).await;
                     self.attachments.apply(&actions);
                     return Ok(());
@@ -356,29 +364,23 @@ impl Follower {
             }
         }
 
-        // A revision that is too large may fit once its deletes are merged into ranges. The merge
-        // reads Synod's keys, so first send all earlier revisions.
-        let mut ranges = None;
-        if !fits {
+        let steps = if fits {
+            vec![PlannedStep::change(actions.clone())]
+        } else if self.is_exact() {
+            // The revision may fit once its deletes are merged into ranges. The merge reads Synod's
+            // keys, so first send all earlier revisions.
             self.flush(source).await?;
-            if self.is_exact() {
-                ranges =
-                    Some(self.merge_deletes_into_ranges(&actions).await?).filter(|ranges| self.fits(ranges));
-            }
-        }
-
-        self.attachments.apply(&actions);
-        if let Some(ranges) = ranges {
-            self.pending
-                .push_back(PlannedStep { single_key_actions: Some(actions), ..PlannedStep::change(ranges) });
-        } else if fits {
-            self.pending.push_back(PlannedStep::change(actions));
+            let ranges = self.merge_deletes_into_ranges(&actions).await?;
+            ensure!(
+                self.fits(&ranges),
+                Inexact(format!("revision {revision} exceeds Synod's limits for one transaction"))
+            );
+            vec![PlannedStep::change(ranges)]
         } else {
-            self.diverge(&format!(
-                "revision {revision} exceeds Synod's limits for one transaction, so it is copied in parts"
-            ));
-            self.pending.extend(self.split_into_steps(actions));
-        }
+            self.split_into_steps(actions.clone())
+        };
+        self.attachments.apply(&actions);
+        self.pending.extend(steps);
         Ok(())
     }
 
@@ -441,18 +443,6 @@ impl Follower {
     /// Sends all pending steps.
     async fn flush(&mut self, source: &EtcdClient) -> Result<()> {
         while !self.pending.is_empty() {
-            // If the copy has diverged, a range delete might remove keys that clients have written.
-            // Replace such a step with its deletes of single keys.
-            if !self.is_exact()
-                && let Some(actions) = self.pending[0].single_key_actions.take()
-            {
-                self.pending.pop_front();
-                self.split_into_steps(actions)
-                    .into_iter()
-                    .rev()
-                    .for_each(|part| self.pending.push_front(part));
-            }
-
             let count = self.batch_length();
             if !self.is_exact() && !self.baseline.is_waived() {
                 self.check_steps(count).await?;
@@ -472,9 +462,8 @@ impl Follower {
     }
 
     /// Checks the first `count` pending steps against the writes of Synod's clients. Fails if a
-    /// step would delete a key that a client has written. Warns if a step overwrites a client's
-    /// change, unless a divergence has already been reported.
-    async fn check_steps(&mut self, count: usize) -> Result<()> {
+    /// step would delete or overwrite a client's change.
+    async fn check_steps(&self, count: usize) -> Result<()> {
         let mut deleted = BTreeSet::new();
         // Collect the puts of these steps. An earlier attempt to send the steps may have taken
         // effect. So if Synod already has the value of such a put, the value doesn't count as a
@@ -505,7 +494,7 @@ impl Follower {
             }
         }
 
-        let replaced = puts.iter().filter(|_| !self.has_diverged).map(|put| put.0);
+        let replaced = puts.iter().map(|put| put.0);
         let keys = BTreeSet::from_iter(deleted.iter().chain(replaced).cloned());
         let (puts, deleted, client, baseline) = (&puts, &deleted, &self.client, &self.baseline);
         let check = |key: Bytes| async move {
@@ -524,13 +513,10 @@ impl Follower {
         };
 
         if let Some(key) = for_each(Vec::from_iter(keys), check).await?.iter().flatten().next() {
-            self.has_diverged = true;
-            println!(
-                "WARNING: a client has changed {} at Synod, or its lease has ended there. THE TWO STORES HAVE \
-                 DIVERGED: etcd's changes are still copied, and overwrite Synod's. Stop the clients of \
-                 either etcd or Synod",
-                excerpt(&escape(key))
-            );
+            let key = excerpt(&escape(key));
+            return Err(diverged(&format!(
+                "a client has changed {key} at Synod, or its lease has ended there"
+            )));
         }
         Ok(())
     }
@@ -540,9 +526,7 @@ impl Follower {
         let mut bytes = 0;
         let has_space = |planned: &&PlannedStep| {
             bytes += planned.bytes;
-            self.can_batch
-                && planned.single_key_actions.is_none()
-                && bytes <= BATCH_BYTES.get().min(self.max_bytes())
+            self.can_batch && bytes <= BATCH_BYTES.get().min(self.max_bytes())
         };
         self.pending.iter().take_while(has_space).count().max(1)
     }
@@ -583,9 +567,12 @@ impl Follower {
     /// retried or skipped.
     async fn on_refused(&mut self, source: &EtcdClient, refusal: Refusal) -> Result<()> {
         match (refusal, &self.pending[0].step) {
-            (Refusal::NotEmpty { .. }, _) => self.diverge(
-                "Synod has a revision that didn't come from etcd, as happens when clients write to both",
-            ),
+            (Refusal::NotEmpty { .. }, _) => {
+                return Err(diverged(&format!(
+                    "after revision {}, a client has written to Synod, or a lease has ended there",
+                    etcd_revision(self.exact.unwrap_or_default())
+                )));
+            }
             (Refusal::NoSession | Refusal::OutsideWindow, _) => {}
             (Refusal::NoLease, FollowStep::Change(actions)) => {
                 let leases = leases_of(actions);
@@ -594,12 +581,12 @@ impl Follower {
                 }
                 self.leases.ensure(source, leases).await?;
             }
-            (Refusal::NoLease | Refusal::LeaseExists, &FollowStep::End { lease, .. }) => {
-                if refusal == Refusal::LeaseExists {
-                    self.warn_expired_but_held(lease);
-                } else {
-                    self.diverge(&format!("lease {lease} has ended at Synod before it did at etcd"));
-                }
+            (Refusal::LeaseExists, &FollowStep::End { lease, .. }) => return Err(expired_but_held(lease)),
+            (Refusal::NoLease, &FollowStep::End { lease, .. }) => {
+                ensure!(
+                    !self.is_exact(),
+                    Inexact(format!("lease {lease} has ended at Synod before it did at etcd"))
+                );
                 self.pending.pop_front();
                 self.leases.release(lease).await;
             }
@@ -637,28 +624,10 @@ impl Follower {
             self.on_taken(count).await;
         }
     }
+}
 
-    /// Warns that a lease has expired in etcd, and that its keys stay in Synod because a client
-    /// renews the lease there.
-    fn warn_expired_but_held(&mut self, lease: LeaseId) {
-        let reason = format!(
-            "lease {lease} has expired at etcd, but its holder renews it at Synod, so its keys stay here"
-        );
-        if self.is_exact() { self.diverge(&reason) } else { println!("WARNING: {reason}") }
-    }
-
-    /// Marks the copy as no longer exact, and prints a warning. Does nothing if the copy isn't
-    /// exact.
-    fn diverge(&mut self, reason: &str) {
-        let Some(last) = self.exact.take() else { return };
-        self.baseline.claim_until(last);
-        self.has_diverged = true;
-        println!(
-            "WARNING: {reason}. THE TWO STORES HAVE DIVERGED: etcd and Synod have the same revisions only up \
-             to {}. etcd's changes are still copied, and overwrite Synod's. A client that moves from now \
-             on may miss changes or see them twice, and a lock can have a holder in each store. Stop the \
-             clients of either etcd or Synod",
-            etcd_revision(last)
-        );
-    }
+fn expired_but_held(lease: LeaseId) -> anyhow::Error {
+    diverged(&format!(
+        "lease {lease} has expired at etcd, but its holder renews it at Synod, where its keys stay"
+    ))
 }

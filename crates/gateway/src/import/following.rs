@@ -12,6 +12,7 @@ use synod_console::println;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
+use super::access::AccessCheck;
 use super::follower::{Follower, revision_of};
 use super::leases::LeaseCopies;
 use super::source;
@@ -25,6 +26,8 @@ const TICK: Duration = Duration::from_millis(50);
 /// While the watch hasn't reached the `Target`, the loop checks at this interval whether etcd has
 /// changes that Synod lacks.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the loop checks that Synod is as well protected as etcd, even if no key changes.
+const ACCESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Events that have already arrived are applied as one batch, up to about this number.
 const MAX_EVENTS: usize = 4_096;
 
@@ -42,6 +45,7 @@ pub(super) struct Following<'a> {
     pub(super) keys: &'a KeyRange,
     pub(super) leases: &'a LeaseCopies,
     pub(super) follower: &'a mut Follower,
+    pub(super) access: &'a mut AccessCheck,
 }
 
 /// An etcd revision that the follower must reach to count as caught up.
@@ -85,6 +89,7 @@ impl Following<'_> {
         let mut events = Vec::new();
         let mut complete_len = 0;
         let mut tick_at = Instant::now();
+        let mut access_checked_at = Instant::now();
         loop {
             tokio::select! {
                 biased;
@@ -94,12 +99,17 @@ impl Following<'_> {
                         (target, is_draining) = (Some(self.target().await?), true);
                     }
 
+                    if is_draining || access_checked_at.elapsed() >= ACCESS_INTERVAL {
+                        self.access.check(self.source).await?;
+                        access_checked_at = Instant::now();
+                    }
+
                     if let Some(waiting) = &mut target && self.has_reached(waiting).await? {
                         self.leases.tend().await;
                         self.leases.survey(self.source).await?;
                         self.follower.settle_leases(self.source).await?;
                         if is_draining {
-                            return Ok(());
+                            return self.follower.check_count(self.keys).await;
                         }
                         target = None;
                         println!(
@@ -133,6 +143,10 @@ impl Following<'_> {
 
     async fn apply(&mut self, mut events: Vec<Event>) -> Result<()> {
         events.retain(|event| revision_of(event) > self.follower.revision());
+        // etcd keeps serving a watch that was opened before authentication was enabled.
+        if !events.is_empty() {
+            self.access.check(self.source).await?;
+        }
         self.follower.apply(self.source, events).await
     }
 

@@ -272,7 +272,7 @@ impl LeaseCopies {
                 found.map_or(0, |info| info.keys) >= key_count(lease) as u64,
                 "lease {lease} expired at Synod while the import was delayed, so its keys are missing \
                  there. DON'T MOVE THE CLIENTS\nhint: import into a new cluster, or run the import again \
-                 with --resume, which copies the keys but doesn't preserve their revisions"
+                 with --resume --without-revisions, which copies the keys but doesn't preserve their revisions"
             );
             if found.is_some() {
                 self.update(lease, |copy| copy.may_have_lapsed = false).await
@@ -310,10 +310,15 @@ impl LeaseCopies {
             Err(error) => return Err(error.into()),
         }
 
-        if !self.is_own(lease) {
-            println!(
-                "WARNING: lease {lease} already exists at Synod. The keys of etcd's lease with that ID \
-                 are attached to it, and the import never revokes it"
+        // A lease with the same ID and TTL is taken for the copy that an import of another prefix
+        // has made. With another TTL, it is unrelated, and must not decide when etcd's keys end.
+        if !self.is_own(lease)
+            && let Some((life, found)) = life.zip(self.client.granted(lease).await?)
+        {
+            ensure!(
+                Duration::from_millis(found.ttl_ms) == life.ttl,
+                "the import has stopped, because etcd and Synod have different leases with the ID {lease}\n\
+                 hint: end that lease in Synod with `synod lease revoke`, or import into a new cluster"
             );
         }
         self.insert(lease, life).await;

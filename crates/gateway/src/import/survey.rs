@@ -12,9 +12,8 @@
 //!   the value at any revision.
 //! - It may recreate a key that was deleted in Synod only if etcd deleted the key too, and created
 //!   it again later.
-//!
-//! In two cases, recreating a key only causes a warning: the key's lease has ended in Synod, or
-//! Synod's history doesn't show whether the key ever existed there.
+//! - It may also recreate a key whose lease has ended in Synod, as leases do while no import runs.
+//!   If a client has released that key instead, it reappears only until its lease expires in etcd.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -22,7 +21,6 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, LeaseId, Revision};
-use synod_console::println;
 use synod_operator::text::{escape, excerpt};
 use tokio::time::timeout;
 
@@ -31,7 +29,7 @@ use super::leases::for_each;
 use super::source::{self, Page, Pages};
 use crate::api::etcdserverpb::event::EventType;
 use crate::api::etcdserverpb::{KeyValue, WatchCreateRequest};
-use crate::convert::{etcd_revision, parse_lease_id};
+use crate::convert::{etcd_revision, parse_lease_id, parse_revision};
 use crate::etcd_client::{EtcdClient, etcd_key_range};
 
 /// If a watch is silent for this long, it is assumed to have delivered all of etcd's history.
@@ -77,24 +75,12 @@ pub(super) async fn check(
     baseline: &mut Baseline,
 ) -> Result<()> {
     let revision = source::header(source, keys, 0).await?.revision;
-    let (mut conflicts, unproven) = find_conflicts(client, source, keys, revision, baseline).await?;
+    let mut conflicts = find_conflicts(client, source, keys, revision, baseline).await?;
     if !conflicts.is_empty() {
         resolve_from_etcd_history(source, keys, revision, &mut conflicts, baseline).await?;
     }
 
-    let Some(example) = conflicts.keys().next() else {
-        if let Some(example) = unproven.first() {
-            println!(
-                "WARNING: the import creates {} keys, such as {}, that a client may have released or \
-                 deleted at Synod. The import can't tell, because their leases have ended at Synod or \
-                 Synod's history doesn't go back far enough. Any such key will reappear",
-                unproven.len(),
-                excerpt(&escape(example))
-            );
-        }
-        return Ok(());
-    };
-
+    let Some(example) = conflicts.keys().next() else { return Ok(()) };
     let deleted = conflicts.values().filter(|conflict| matches!(conflict, Conflict::Delete { .. })).count();
     bail!(
         "the import would delete {deleted} keys and overwrite {} that clients may have changed or deleted \
@@ -128,16 +114,14 @@ pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &Ke
     )
 }
 
-/// Compares Synod with etcd at etcd's revision `last`. Returns the conflicts, and the *unproven*
-/// keys. An unproven key exists only in etcd, and nothing shows whether a client deleted it in
-/// Synod. Such a key only causes a warning.
+/// Compares Synod with etcd at etcd's revision `last`.
 async fn find_conflicts(
     client: &Client,
     source: &EtcdClient,
     keys: &KeyRange,
     last: i64,
     baseline: &mut Baseline,
-) -> Result<(BTreeMap<Bytes, Conflict>, Vec<Bytes>)> {
+) -> Result<BTreeMap<Bytes, Conflict>> {
     let first_copy = baseline.first_copy();
     let (deleted, compacted) = deleted_at_synod(client, keys).await?;
     // Converts one of Synod's revisions into etcd's, if the two stores number their revisions
@@ -146,7 +130,7 @@ async fn find_conflicts(
         |revision: i64| (first_copy > 0 && revision < last + RAISED_REVISION_GAP).then_some(revision);
 
     let mut pages = Pages::new(keys, last);
-    let (mut conflicts, mut unproven) = (BTreeMap::new(), Vec::new());
+    let mut conflicts = BTreeMap::new();
     while let Some(Page { keys, kvs, .. }) = pages.next(source).await? {
         let mut in_etcd = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
         let mut local = client.list(keys);
@@ -197,9 +181,7 @@ async fn find_conflicts(
             // A lease that was copied to Synod expires there while no import renews it. So if the
             // key's lease is gone, the key may have been deleted without any client's action.
             let has_expired = lease.is_some_and(|lease| !baseline.had_lease(lease));
-            if has_expired || (is_later && deleted.is_none() && had_until.is_none()) {
-                unproven.push(key);
-            } else {
+            if !has_expired {
                 // Synod has deleted the key, or may have. If etcd deleted the same value, Synod's
                 // delete may be just a copy of etcd's. But etcd may have written that value again
                 // later. The import may then have copied it, and a client may have deleted it. To
@@ -213,7 +195,7 @@ async fn find_conflicts(
         }
     }
 
-    Ok((conflicts, unproven))
+    Ok(conflicts)
 }
 
 /// Reads Synod's history. Returns the last record of each deleted key, by the hash of the key. Also
@@ -243,6 +225,14 @@ async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<(HashMap<u
         }
     }
 
+    // An import that raises the revision also compacts the history. If the range was empty then, no
+    // key had been copied yet, so the history lacks no delete.
+    if compacted > 0 {
+        let oldest = parse_revision(compacted).unwrap_or_default();
+        if client.list(keys.clone()).at(oldest).limit(1).count().await? == 0 {
+            compacted = 0;
+        }
+    }
     Ok((deleted, compacted))
 }
 

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ async fn an_import_copies_keys_and_leases_and_follows() {
         put(&etcd, &format!("k{number}"), "old", if number % 9 == 0 { 7 } else { 0 }).await;
     }
     let import = command("synod-gateway")
-        .args(["import", etcd.address(), "k", "--cluster"])
+        .args(["import", etcd.address(), "k", "--without-revisions", "--cluster"])
         .arg(&daemons.file)
         .stdout(Stdio::piped())
         .spawn();
@@ -102,11 +102,57 @@ async fn an_import_of_a_whole_etcd_keeps_its_revisions_and_says_when_they_are_tw
     assert_eq!(all(&gateway).await, all(&etcd).await);
     put(&gateway, "own", "", 0).await;
     put(&etcd, "k3", "later", 0).await;
-    assert!(lines.any(|line| line.contains("THE TWO STORES HAVE DIVERGED")));
+    let _lifeline = import.stdin.take();
+    assert_eq!(import.wait().unwrap().code(), Some(1));
     let (code, printed) = compare();
     assert!(code == 1 && printed.contains("own: only in Synod"), "{printed}");
-    assert_eq!(import.wait().unwrap().code(), Some(1));
-    assert!(lines.last().unwrap().contains("THE TWO STORES HAVE DIVERGED"));
+    assert!(printed.contains("k3: the values differ"), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_opens_no_key_for_which_etcd_requires_a_login() {
+    let Some(etcd) = Etcd::start("login-etcd") else { return };
+    let daemons = Daemons::formed("login", (1, 1, 1)).await;
+    let client = crate::backups::client(&daemons);
+    let start = |arguments: &[&str]| {
+        let mut program = command("synod-gateway");
+        program.arg("--lifeline").args(arguments).args([etcd.address(), "--user", "root:p", "--cluster"]);
+        program.arg(&daemons.file).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
+    };
+    let code = |mut program: Child| {
+        let _lifeline = program.stdin.take();
+        program.wait().unwrap().code()
+    };
+    let level = |arguments: &[&str]| {
+        let mut import = start(arguments);
+        let mut lines = BufReader::new(import.stdout.as_mut().unwrap()).lines().map_while(Result::ok);
+        assert!(lines.any(|line| line.starts_with("level: ")), "it becomes level");
+        import
+    };
+
+    // etcd enables authentication during the import.
+    put(&etcd, "open", "", 0).await;
+    let import = level(&["import"]);
+    etcd.ask("auth/user/add", json!({"name": "root", "password": "p"})).await;
+    etcd.ask("auth/user/grant", json!({"user": "root", "role": "root"})).await;
+    etcd.ask("auth/enable", json!({})).await;
+    let token = etcd.ask("auth/authenticate", json!({"name": "root", "password": "p"})).await["token"].take();
+    etcd.ask_as(token.as_str().unwrap(), "kv/put", json!({"key": "secret"})).await;
+    assert_eq!(code(import), Some(1));
+    assert_eq!(code(start(&["import", "--resume"])), Some(1));
+    assert_eq!(client.get("secret").await.unwrap().value, None, "A7: a key is open");
+
+    assert!(level(&["import", "--resume", "--without-authentication"]).wait().unwrap().success());
+    assert_eq!(code(start(&["compare"])), Some(1));
+    assert_eq!(code(start(&["compare", "--without-authentication"])), Some(0));
+
+    operate(&daemons, &["user", "add", "root", "--password"], "p").await;
+    operate(&daemons, &["user", "give", "root", "root"], "").await;
+    let mut enable = command("synod");
+    enable.env("SYNOD_ALLOW_OPEN_PORT", "1").args(["user", "login", "on", "--cluster"]).arg(&daemons.file);
+    assert!(enable.status().unwrap().success());
+    assert!(level(&["import", "--resume"]).wait().unwrap().success());
+    assert_eq!(code(start(&["compare"])), Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,6 +196,7 @@ async fn an_import_logs_in_over_tls_and_goes_on_after_breaks() {
     let mut import = command("synod-gateway");
     import
         .args(["--lifeline", "import", &url, "--resume", "--discard-synod-writes"])
+        .args(["--without-revisions", "--without-authentication"])
         .args(access)
         .arg("--cluster")
         .arg(&daemons.file);

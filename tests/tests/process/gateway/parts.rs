@@ -65,7 +65,8 @@ async fn d14_no_key_or_lease_is_lost_at_the_edge_of_a_page() {
     assert_eq!(contents(&there).await.len(), 10);
     let mut import = command("synod-gateway");
     import
-        .args(["--lifeline", "import", gateway.address(), "--resume", "--discard-synod-writes", "--cluster"])
+        .args(["--lifeline", "import", gateway.address(), "--resume", "--discard-synod-writes"])
+        .args(["--without-revisions", "--cluster"])
         .arg(&other.file);
     let mut import = import.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(import.stdout.take().unwrap()).lines().map_while(Result::ok);

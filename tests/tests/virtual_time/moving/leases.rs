@@ -71,11 +71,11 @@ fn d24_no_expiry_is_copied_of_a_lease_that_is_renewed_at_synod() {
             assert!(!has(&site.old, "k").await);
             site.from.hosts.heal();
             site.old.put("k after", "").await.unwrap();
-            tokio::join!(site.wait_for("k after"), renew(&site.new, from_ref(&lease), 2 * TTL));
+            renew(&site.new, &[lease], 4 * TTL).await;
             assert!(has(&site.new, "k").await, "D24: {prefix}{rest}: a moved holder has lost its key");
+            assert!(import.error().await.contains("DIVERGED"), "{prefix}{rest}");
             sleep(2 * TTL).await;
             assert!(!has(&site.new, "k").await, "{prefix}{rest}: nobody renews it");
-            import.stop().await;
         }
     });
 }

@@ -6,13 +6,13 @@ use synod_gateway::etcd_client::EtcdClient;
 use synod_gateway::import::Import;
 use tokio::time::{sleep, timeout};
 
-use super::{IMPORTER, Move, Running, SECOND, revision};
+use super::{IMPORTER, Move, Running, SECOND, discarding, options, revision};
 use crate::gateway::server::Gateway;
 use crate::{Daemons, for_seeds};
 
 async fn prepare(site: &Move, prefix: &'static str, resumes: bool) -> Import {
     let source = EtcdClient::connect(site.etcd.address()).await.unwrap();
-    Import::prepare_with(site.to.cluster.clone(), source, prefix.into(), resumes).await.unwrap()
+    Import::prepare(site.to.cluster.clone(), source, &options(prefix, resumes)).await.unwrap()
 }
 
 async fn expect_refusal(site: &Move, import: impl Future<Output = anyhow::Result<()>>) {
@@ -62,7 +62,7 @@ fn only_an_import_that_is_told_so_undoes_what_clients_wrote_before_its_copy_bega
             assert!(error.contains("would delete 1 keys"), "{error}");
             assert_eq!(revision(&site.new).await, written, "a refused import changes Synod");
 
-            let import = site.import_with(prefix, true, Import::discard_synod_writes);
+            let import = site.import_with(discarding(prefix));
             site.wait_for("k/copied").await;
             import.stop().await;
             assert!(site.is_same(false).await);
@@ -173,8 +173,7 @@ fn an_import_takes_any_of_several_endpoints_and_knows_when_it_is_complete() {
         let site = Move::prepare("").await;
         site.old.put("k", "").await.unwrap();
         let source = EtcdClient::connect(&format!("127.0.0.1:1,{}", site.etcd.address())).await.unwrap();
-        let mut import =
-            Import::prepare_with(site.to.cluster.clone(), source, "".into(), false).await.unwrap();
+        let mut import = Import::prepare(site.to.cluster.clone(), source, &options("", false)).await.unwrap();
         assert!(!import.is_complete());
         import.run_until(site.wait_for("k")).await.unwrap();
         assert!(import.is_complete());
@@ -304,8 +303,9 @@ fn a_copy_of_a_prefix_knows_its_own_deletes_and_notices_each_change_of_a_client(
                 site.old.revoke(lease).await.unwrap();
                 sleep(5 * SECOND).await;
             };
-            assert_eq!(import.run_until(clash).await.is_err(), case == 2);
-            assert_eq!(site.new.get("k/leased").await.unwrap().value.is_some(), case == 2);
+            assert!(import.run_until(clash).await.is_err(), "case {case}");
+            let (key, value) = [("k/a", Some("own")), ("k/a", None), ("k/leased", Some(""))][case];
+            assert_eq!(site.new.get(key).await.unwrap().value, value.map(Into::into), "case {case}");
             assert!(!import.is_complete(), "case {case}");
         }
     });
@@ -335,8 +335,8 @@ fn a_copy_of_a_prefix_tells_a_clients_delete_of_a_leased_key_from_the_end_of_its
                     sleep(5 * SECOND).await;
                 }
             };
-            import.run_until(changes).await.unwrap();
-            assert_eq!(import.is_complete(), !is_clients, "whether the copy is complete");
+            let ended = import.run_until(changes).await;
+            assert_eq!(import.is_complete(), !is_clients, "whether the copy is complete: {ended:?}");
         }
     });
 }
