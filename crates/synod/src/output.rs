@@ -76,6 +76,43 @@ impl Format {
     }
 }
 
+/// Prints JSON objects, one per line, so that the output is valid JSON only once it is complete.
+///
+/// The end of each object is held back until the next one begins. If the program fails or is
+/// killed, its last line is therefore unfinished, and no reader takes the output for a whole list.
+#[derive(Default)]
+pub(crate) struct JsonLines {
+    has_open_line: bool,
+}
+
+impl JsonLines {
+    /// The size up to which POSIX guarantees that a write to a pipe is atomic.
+    const ATOMIC_BYTES: usize = 512;
+
+    pub(crate) fn print(&mut self, object: &Value) {
+        if is_terminal() {
+            return print_json(object);
+        }
+
+        let line = object.to_string();
+        let previous_end = if self.has_open_line { "}\n" } else { "" };
+        let bytes = [previous_end, line.strip_suffix('}').unwrap_or(&line)].concat().into_bytes();
+        self.has_open_line = true;
+
+        // The standard library would split the write after the line break, so that part bypasses
+        // it. If that write fails, `print` tries again, and handles the error.
+        let written = rustix::io::write(stdout(), &bytes[..bytes.len().min(JsonLines::ATOMIC_BYTES)]);
+        print(&bytes[written.unwrap_or(0)..]);
+    }
+
+    /// Ends the last line. With `has_more`, marks it to say that further keys were left out.
+    pub(crate) fn finish(self, has_more: bool) {
+        if self.has_open_line {
+            print(if has_more { b",\"more\":true}\n" } else { b"}\n" });
+        }
+    }
+}
+
 /// Converts a key and its record to a JSON object.
 pub(crate) fn object(KeyValue { key, record }: &KeyValue, keys_only: bool) -> Value {
     let stamp = record.stamp;
@@ -85,6 +122,8 @@ pub(crate) fn object(KeyValue { key, record }: &KeyValue, keys_only: bool) -> Va
     });
     if !keys_only {
         set_value(&mut object, "value", &record.value);
+        // A null tells `import` that the key had no lease. Exports of 0.1.6 lack the field.
+        object["lease"] = record.lease.map(|lease| lease.to_string()).into();
     }
     object
 }

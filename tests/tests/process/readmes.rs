@@ -272,26 +272,22 @@ fn the_runbook_for_a_mistaken_delete_brings_the_keys_back() {
         [ "$(synod get app/colour) $(synod get app/size)" = 'green large' ]
         synod log app/colour | grep '^4.*delete$'
 
-        # The large delete took several revisions, and the keys of all its batches are back.
-        [ "$(synod log jobs/10001 | grep delete | cut -f 1)" -gt "$first" ]
-        [ "$(synod list jobs/ --count)" = 10001 ]
-
-        # The import detaches a key from its lease, and leaves newer keys alone.
+        # The import leaves a key attached to its lease, and newer keys alone.
         lease=$(synod lease grant 10m)
         synod put --lease "$lease" app/owner me
         good=$(synod log app/owner | cut -f 1)
         synod put app/newer kept
         synod list app/ --at "etcd:$((good + 1))" --output json | synod import
         synod lease revoke "$lease"
-        [ "$(synod get app/owner) $(synod get app/newer)" = 'me kept' ]
+        [ "$(synod list app/ --keys | xargs)" = 'app/colour app/newer app/size' ]
 
         # After a compaction, only a backup has the keys.
         synod backup monday.backup
         synod delete --prefix app/
-        synod compact "$(synod log app/owner --limit 1 | cut -f 1)"
+        synod compact "$(synod log app/newer --limit 1 | cut -f 1)"
         synod list app/ --at "$good" 2>&1 | grep 'that revision is too old'
         synod list app/ --backup monday.backup --output json | synod import
-        [ "$(synod list app/ --count)" = 4 ]
+        [ "$(synod list app/ --count)" = 3 ]
     ```"#;
     run("mistaken-delete", &[by_hand(), runbook, checks].join("\n"));
 }

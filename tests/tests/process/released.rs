@@ -33,11 +33,14 @@ fn unpack(archive: &Path, daemons: &Daemons) {
     );
 }
 
-/// What `synod` prints. It must succeed.
+/// What `synod` prints, without the JSON field `lease`, which these releases lack. It must succeed.
 async fn said(daemons: &Daemons, arguments: &[&str]) -> String {
     let output = synod(&daemons.file, arguments, b"").await;
     assert!(output.status.success(), "{arguments:?}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
+    let text = String::from_utf8(output.stdout).unwrap();
+    let mut parts = text.split(r#""lease":"#);
+    let first = parts.next().unwrap().to_string();
+    parts.fold(first, |kept, part| kept + part.split_once(',').unwrap().1)
 }
 
 /// What the release printed. The one value that isn't text has a further field beside it.

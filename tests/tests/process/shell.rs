@@ -12,6 +12,11 @@ fn what_is_written_can_be_read_back() {
 }
 
 #[test]
+fn deletes_and_imports_refuse_what_would_lose_keys_or_leases() {
+    run("shell-undo", include_str!("shell/undo.sh"));
+}
+
+#[test]
 fn conditions_scripts_and_mistakes_have_their_exit_codes() {
     run("shell-codes", include_str!("shell/codes.sh"));
 }

@@ -4,40 +4,37 @@
 //! another consequence, slow puts can't block the `list` in `synod list | synod import`.
 
 mod formats;
+mod leases;
+mod writer;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
-use synod_client::{CallError, Client, Limits};
+use futures::{StreamExt, stream};
+use synod_client::{Client, Limits};
 use synod_console::eprintln;
 use synod_operator::text;
-use synod_protocol::metamorphic::Cap;
 
 use crate::exit::{Exit, Usage};
 use crate::input::utf8;
 use crate::invocation::Invocation;
 use crate::output::Format;
 use formats::{Entry, Source, name};
-
-/// The maximum number of requests in flight.
-const WINDOW: Cap<u64> = Cap::size(512, 1..=4);
-/// No further request is sent while the values in flight have at least this many bytes.
-const WINDOW_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=200);
-/// The interval between progress messages.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+use leases::{MAX_READS, Notes, Put};
 
 /// Import the keys of an export, to copy, move or compare prefixes and clusters
 ///
 /// It reads what `synod list --output json`, `consul kv export` and `etcdctl get -w json` write.
 ///
 /// All input is read into memory and checked first. Then each key is a put of its own, with a new
-/// revision and without a lease. Other keys are unchanged. If it is interrupted, run it again.
+/// revision, in the order of creation. A key that had a lease is imported only if that lease still
+/// exists in this cluster. Other keys are unchanged. If it is interrupted, run it again.
 #[derive(Debug, Args)]
 pub(crate) struct Import {
     /// The file, or - for standard input: JSON objects with `key`, and `value` or `value_base64`
@@ -55,9 +52,16 @@ pub(crate) struct Import {
     /// Change nothing: print the keys that would be new, or get another value
     #[arg(long)]
     dry_run: bool,
+    /// Succeed if the input is empty. A list that has failed is empty too, so check its exit code
+    #[arg(long)]
+    allow_empty: bool,
+    /// Import an export that lacks keys or values, such as one that was made with --limit
+    #[arg(long)]
+    allow_incomplete: bool,
+    /// Import every key without a lease, so that it never expires, even if it had or has one
+    #[arg(long)]
+    without_leases: bool,
 }
-
-type Entries = BTreeMap<Bytes, Bytes>;
 
 impl Import {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
@@ -74,32 +78,17 @@ impl Import {
         let entries = self.entries(&input, &limits).map_err(unusable)?;
         drop(input);
 
-        let (all, began) = (entries.len(), Instant::now());
-        if !self.dry_run {
-            let put = async |client: Client, key, value| client.put(key, value).await;
-            for_each(invocation, entries, "imported", put, drop).await?;
-            eprintln!("{all} keys imported in {:.1} s", began.elapsed().as_secs_f64());
-            return Ok(Exit::Ok);
+        let client = invocation.client();
+        let mut notes = Notes::default();
+        let puts = leases::plan(&client, entries, self.without_leases, &mut notes).await?;
+        if self.dry_run {
+            compare(&client, &puts).await?;
+        } else {
+            let began = Instant::now();
+            let count = writer::write(&client, puts, !self.without_leases, &mut notes).await?;
+            eprintln!("{count} keys imported in {:.1} s", began.elapsed().as_secs_f64());
         }
-
-        let compare = async |client: Client, key: Bytes, value: Bytes| {
-            Ok((client.get(key.clone()).await?.value.map(|present| present == value), key))
-        };
-        let (mut new, mut changed) = (0, 0);
-        let report = |(is_same, key): (Option<bool>, Bytes)| {
-            let (count, word) = match is_same {
-                Some(true) => return,
-                Some(false) => (&mut changed, "changed"),
-                None => (&mut new, "new"),
-            };
-            *count += 1;
-            Format::Table.line(&[word.as_bytes(), &key]);
-        };
-        for_each(invocation, entries, "compared", compare, report).await?;
-        eprintln!(
-            "{all} keys: {new} new, {changed} changed, {} the same; nothing was done",
-            all - new - changed
-        );
+        notes.print();
         Ok(Exit::Ok)
     }
 
@@ -118,16 +107,17 @@ impl Import {
         Ok(input)
     }
 
-    /// Parses and validates the input, and returns the keys and values to put. If a key occurs
+    /// Parses and validates the input, and returns the entries by the keys to put. If a key occurs
     /// twice, the later entry wins.
-    fn entries(&self, input: &[u8], limits: &Limits) -> anyhow::Result<Entries> {
+    fn entries(&self, input: &[u8], limits: &Limits) -> anyhow::Result<BTreeMap<Bytes, Entry>> {
         let prefix = |typed: &Option<String>| text::unescape(typed.as_deref().unwrap_or_default());
         let (strip, add) = (prefix(&self.strip_prefix)?, prefix(&self.add_prefix)?);
 
-        let mut entries = Entries::new();
-        let notes = formats::read(utf8::decode(input, 1)?, self.from, |Entry { key, value }| {
+        let mut entries = BTreeMap::new();
+        let summary = formats::read(utf8::decode(input, 1)?, self.from, |entry| {
+            let Entry { key, value, .. } = &entry;
             let Some(rest) = key.strip_prefix(&strip[..]) else {
-                bail!("{} doesn't begin with {}, which --strip-prefix requires", name(&key), name(&strip))
+                bail!("{} doesn't begin with {}, which --strip-prefix requires", name(key), name(&strip))
             };
             let new = [&add[..], rest].concat();
 
@@ -143,62 +133,48 @@ impl Import {
                 ensure!(
                     bytes as u64 <= max,
                     "the {what} of {} has {bytes} bytes, but this cluster's limit is {max}{remedy}",
-                    name(&key)
+                    name(key)
                 );
             }
-            entries.insert(new.into(), value.into());
+            entries.insert(new.into(), entry);
             Ok(())
         })?;
-        notes.iter().for_each(|note| eprintln!("{note}"));
+
+        ensure!(
+            !summary.is_blank || self.allow_empty,
+            "the input is empty, as it is if the export has failed (if there are no keys to import, add \
+             --allow-empty)"
+        );
+        if let Some(gap) = summary.gap {
+            ensure!(
+                self.allow_incomplete,
+                "the export is incomplete: {gap} (to import it as it is, add --allow-incomplete)"
+            );
+        }
+        if summary.has_consul_flags {
+            eprintln!("some keys have Consul flags, which aren't imported");
+        }
         Ok(entries)
     }
 }
 
-/// Sends one request for each entry, using the function `call`, and keeps several requests in
-/// flight. Passes the replies to the callback `answered`, in key order. After an error, it sends no
-/// more requests, but waits for those in flight.
-async fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send + 'static>(
-    invocation: &Invocation,
-    entries: Entries,
-    verb: &str,
-    call: impl Fn(Client, Bytes, Bytes) -> F,
-    mut answered: impl FnMut(T),
-) -> anyhow::Result<()> {
-    let (all, window) = (entries.len(), WINDOW.get().min(invocation.cluster.limits.session_window));
-    let (mut entries, mut in_flight, mut bytes) = (entries.into_iter(), VecDeque::new(), 0);
-    let (mut done, mut reported, mut failed) = (0, Instant::now(), None);
-
-    loop {
-        let has_capacity =
-            failed.is_none() && (in_flight.len() as u64) < window && bytes < WINDOW_BYTES.get();
-        if has_capacity && let Some((key, value)) = entries.next() {
-            bytes += value.len();
-            in_flight.push_back((
-                key.clone(),
-                value.len(),
-                tokio::spawn(call(invocation.client(), key, value)),
-            ));
-            continue;
-        }
-
-        let Some((key, size, answer)) = in_flight.pop_front() else { break };
-        bytes -= size;
-        match answer.await? {
-            Ok(answer) => {
-                done += 1;
-                answered(answer);
-            }
-            Err(error) => failed = failed.or(Some((key, error))),
-        }
-        if reported.elapsed() >= PROGRESS_INTERVAL {
-            reported = Instant::now();
-            eprintln!("{done} of {all} keys {verb}");
-        }
+/// Prints the keys that would be new or get another value, in key order.
+async fn compare(client: &Client, puts: &[Put]) -> anyhow::Result<()> {
+    let mut reads = stream::iter(puts)
+        .map(|put| async move { (put, client.get(put.key.clone()).await) })
+        .buffered(MAX_READS);
+    let (mut new, mut changed) = (0, 0);
+    while let Some((put, read)) = reads.next().await {
+        let (count, word) = match read.with_context(|| format!("cannot read {}", name(&put.key)))?.value {
+            Some(present) if present == put.value => continue,
+            Some(_) => (&mut changed, "changed"),
+            None => (&mut new, "new"),
+        };
+        *count += 1;
+        Format::Table.line(&[word.as_bytes(), &put.key]);
     }
 
-    let Some((key, error)) = failed else { return Ok(()) };
-    Err(error).context(format!(
-        "only {done} of {all} keys are {verb} (it is safe to run the import again); failed at {}",
-        name(&key)
-    ))
+    let all = puts.len();
+    eprintln!("{all} keys: {new} new, {changed} changed, {} the same; nothing was done", all - new - changed);
+    Ok(())
 }

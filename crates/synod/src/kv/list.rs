@@ -15,7 +15,7 @@ use crate::exit::Exit;
 use crate::input::key_range::KeyRangeArgs;
 use crate::input::recovery_target;
 use crate::invocation::Invocation;
-use crate::output::{self, Format};
+use crate::output::{self, Format, JsonLines};
 
 /// Print keys with their values, in order, from one consistent snapshot.
 #[derive(Debug, Args)]
@@ -48,6 +48,58 @@ pub(crate) struct List {
     pub(super) output: Format,
 }
 
+/// Prints the keys of a list, which it takes in ascending order.
+struct Printer<'a> {
+    list: &'a List,
+    /// The number of keys taken so far, including those beyond the limit.
+    count: u64,
+    /// For the reverse order: the last keys so far.
+    last: VecDeque<KeyValue>,
+    json: JsonLines,
+}
+
+impl Printer<'_> {
+    fn new(list: &List) -> Printer<'_> {
+        Printer { list, count: 0, last: VecDeque::new(), json: JsonLines::default() }
+    }
+
+    fn take(&mut self, found: KeyValue) -> anyhow::Result<()> {
+        let limit = self.list.limit.unwrap_or(u64::MAX);
+        self.count += 1;
+        if self.list.reverse {
+            self.last.push_front(found);
+            self.last.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+        } else if self.count <= limit && !self.list.count {
+            self.print(&found)?;
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> anyhow::Result<()> {
+        std::mem::take(&mut self.last).iter().try_for_each(|found| self.print(found))?;
+        self.json.finish(self.list.limit.is_some_and(|limit| self.count > limit));
+        Ok(())
+    }
+
+    fn print(&mut self, found: &KeyValue) -> anyhow::Result<()> {
+        if self.list.print0 {
+            // The reader would take its parts for two other keys.
+            ensure!(
+                !found.key.contains(&0),
+                "the key {} contains a zero byte, which would be mistaken for a separator\n\
+                 hint: use --keys instead",
+                text::escape(&found.key)
+            );
+            output::print(&[&found.key[..], b"\0"].concat());
+        } else if self.list.output == Format::Json {
+            self.json.print(&output::object(found, self.list.keys_only));
+        } else {
+            self.list.output.found(found, self.list.keys_only);
+        }
+        Ok(())
+    }
+}
+
 impl List {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let mut list = invocation.client().list(self.keys.keys()?);
@@ -55,7 +107,8 @@ impl List {
             list = list.at(revision);
         }
         if let Some(limit) = self.limit.filter(|_| !self.reverse) {
-            list = list.limit(limit);
+            // One further key shows whether the limit has left any out.
+            list = list.limit(if self.count { limit } else { limit.saturating_add(1) });
         }
         if self.count {
             println!("{}", list.count().await?);
@@ -64,11 +117,11 @@ impl List {
         if self.keys_only || self.print0 {
             list = list.keys_only();
         }
-        let mut last = VecDeque::new();
+        let mut printer = Printer::new(&self);
         while let Some(found) = list.next().await? {
-            self.take(found, &mut last)?;
+            printer.take(found)?;
         }
-        last.iter().try_for_each(|found| self.print(found))?;
+        printer.finish()?;
         if let Some(revision) = list.revision() {
             eprintln!("as of revision {revision}");
         }
@@ -79,44 +132,15 @@ impl List {
     /// Lists a backup, if one is named.
     pub(crate) fn run_offline(&self) -> anyhow::Result<Option<Exit>> {
         let Some(path) = &self.backup else { return Ok(None) };
-        let (limit, mut count, mut last) = (self.limit.unwrap_or(u64::MAX), 0, VecDeque::new());
-        let revision = backup::read(path, self.revision, &self.keys.keys()?, |found| {
-            count += 1;
-            if self.count || count > limit && !self.reverse { Ok(()) } else { self.take(found, &mut last) }
-        })?;
-        last.iter().try_for_each(|found| self.print(found))?;
+        let mut printer = Printer::new(self);
+        let revision = backup::read(path, self.revision, &self.keys.keys()?, |found| printer.take(found))?;
         if self.count {
-            println!("{}", limit.min(count));
+            println!("{}", printer.count.min(self.limit.unwrap_or(u64::MAX)));
         } else {
+            printer.finish()?;
             eprintln!("as of revision {revision}");
         }
         Ok(Some(Exit::Ok))
-    }
-
-    /// Prints a key, or keeps it among the `last` ones for the reverse order.
-    fn take(&self, found: KeyValue, last: &mut VecDeque<KeyValue>) -> anyhow::Result<()> {
-        if !self.reverse {
-            return self.print(&found);
-        }
-        last.push_front(found);
-        last.truncate(usize::try_from(self.limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX));
-        Ok(())
-    }
-
-    fn print(&self, found: &KeyValue) -> anyhow::Result<()> {
-        if self.print0 {
-            // The reader would take its parts for two other keys.
-            ensure!(
-                !found.key.contains(&0),
-                "the key {} contains a zero byte, which would be mistaken for a separator\n\
-                 hint: use --keys instead",
-                text::escape(&found.key)
-            );
-            output::print(&[&found.key[..], b"\0"].concat());
-        } else {
-            self.output.found(found, self.keys_only);
-        }
-        Ok(())
     }
 
     /// Warns if the argument was parsed as a range, but is also the prefix of an existing key.

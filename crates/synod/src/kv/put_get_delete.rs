@@ -5,12 +5,12 @@ use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 use synod_client::txn::{Action, StepResult, Txn};
-use synod_client::{CallError, Client, Failure, KeyRange, KeyValue, LeaseId, Record};
+use synod_client::{CallError, Client, Committed, Failure, KeyRange, KeyValue, LeaseId, Record};
 use synod_console::{duration, eprintln, println};
 use synod_operator::archive::Moment;
 use synod_operator::explain::{Stopwatch, slot_trace};
@@ -18,7 +18,6 @@ use synod_operator::text;
 use synod_protocol::MAX_VALUE_BYTES;
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::message::Consistency;
-use synod_protocol::metamorphic::Cap;
 
 use crate::backup;
 use crate::exit::{Exit, Usage};
@@ -29,11 +28,8 @@ use crate::kv::condition::{Condition, change_if};
 use crate::kv::list::List;
 use crate::output::{self, Format};
 
-/// `delete --prefix` removes up to this many keys in one transaction.
-const MAX_SINGLE_DELETE_KEYS: Cap<u64> = Cap::size(10_000, 4..=8);
-/// The number of keys per transaction when `delete --prefix` removes a larger range. It is small,
-/// because other commands must wait while a batch is applied.
-const DELETE_BATCH_KEYS: Cap<u64> = Cap::size(500, 1..=4);
+/// How long a range delete waits beyond its deadline, while the learners count the deleted keys.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Set a key to a value.
 #[derive(Debug, Args)]
@@ -101,10 +97,14 @@ pub(crate) struct Get {
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
     /// The key
-    key: String,
-    /// Remove all keys with this prefix. Many keys are removed in batches, which is not atomic
+    #[arg(required_unless_present = "all")]
+    key: Option<String>,
+    /// Remove all keys with this prefix, at one revision. An empty prefix also needs --all
     #[arg(long, conflicts_with_all = Condition::FLAGS)]
     prefix: bool,
+    /// Remove every key of the cluster
+    #[arg(long, conflicts_with_all = Condition::FLAGS)]
+    all: bool,
     #[command(flatten)]
     condition: Condition,
     /// Output format; JSON has the number of deleted keys
@@ -285,9 +285,25 @@ impl Get {
 impl Delete {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let client = invocation.client();
-        let key = text::unescape(&self.key)?;
-        if self.prefix {
-            return delete_all(&client, KeyRange::prefix(key), self.output).await;
+        let key = text::unescape(self.key.as_deref().unwrap_or_default())?;
+        ensure!(
+            key.is_empty() || !self.all,
+            Usage(
+                "--all deletes every key, so it takes no key or prefix; nothing was done\n\
+                 hint: to delete the keys with a prefix, use --prefix without --all"
+                    .into()
+            )
+        );
+        ensure!(
+            !(key.is_empty() && self.prefix) || self.all,
+            Usage(
+                "the prefix is empty, which would delete every key; nothing was done\n\
+                 hint: if that is what you want, run `synod delete --all`"
+                    .into()
+            )
+        );
+        if self.prefix || self.all {
+            return delete_range(&client, KeyRange::prefix(key), self.output).await;
         }
 
         let predicates = self.condition.predicates()?;
@@ -309,55 +325,21 @@ impl Delete {
     }
 }
 
-/// Removes the keys of a range, in batches if there are many.
-async fn delete_all(client: &Client, mut keys: KeyRange, output: Format) -> anyhow::Result<Exit> {
-    let all = client.list(keys.clone()).count().await?;
-    let mut deleted = 0;
-    let max = if all > MAX_SINGLE_DELETE_KEYS.get() {
-        DELETE_BATCH_KEYS.get()
-    } else {
-        MAX_SINGLE_DELETE_KEYS.get()
+/// Removes the keys of a range at one revision.
+async fn delete_range(client: &Client, keys: KeyRange, output: Format) -> anyhow::Result<Exit> {
+    client.wait_for_counts(COUNT_TIMEOUT);
+    let Committed { revision, seen, .. } = client.txn(Txn::new().then(Action::Delete(keys))).await?.value;
+    let deleted = match seen.as_ref().map(|seen| &seen.steps[..]) {
+        Some([StepResult::Deleted(count)]) => Some(*count),
+        _ => revision.is_none().then_some(0),
     };
 
-    let mut reported = 0;
-    loop {
-        // Find the last key of the next batch, and then delete the range up to and including that
-        // key.
-        let mut part = client.list(keys.clone()).keys_only().limit(max);
-        let mut last = None;
-        while let Some(found) = part.next().await? {
-            last = Some(found.key);
-        }
-        let Some(last) = last else { break };
-
-        let KeyRange { end: batch_end, .. } = KeyRange::one(last);
-        let part = KeyRange { first: keys.first, end: batch_end.clone() };
-        let began = std::time::Instant::now();
-        let ended = client.txn(Txn::new().then(Action::Delete(part))).await;
-        let committed = ended
-            .with_context(|| {
-                format!("only {deleted} of {all} keys were deleted (run the command again for the rest)")
-            })?
-            .value;
-        if let Some([StepResult::Deleted(count)]) = committed.seen.as_ref().map(|seen| &seen.steps[..]) {
-            deleted += count;
-        }
-
-        if all > MAX_SINGLE_DELETE_KEYS.get() {
-            if deleted >= reported + MAX_SINGLE_DELETE_KEYS.get() || deleted == all {
-                eprintln!("{deleted} of {all} deleted");
-                reported = deleted;
-            }
-            // Pause for as long as the batch took, which leaves at least half of the learners' time
-            // to other clients.
-            tokio::time::sleep(began.elapsed()).await;
-        }
-        keys.first = batch_end.unwrap_or_default();
+    match deleted {
+        Some(count) => eprintln!("{count} deleted"),
+        None => eprintln!("the keys were deleted, but no learner has reported their number"),
     }
-
-    eprintln!("{deleted} deleted");
     output.receipt(&json!({ "deleted": deleted }));
-    Ok(if deleted > 0 { Exit::Ok } else { Exit::Failed })
+    Ok(if revision.is_some() { Exit::Ok } else { Exit::Failed })
 }
 
 /// Reads the value of a put from standard input. It reads at most one byte more than the largest

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Read};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
@@ -41,6 +41,9 @@ pub(crate) struct TxnCommand {
     /// The lines; read from standard input if none are given
     #[arg(value_name = "LINE")]
     lines: Vec<String>,
+    /// Allow a `delete-all` that removes every key of the cluster
+    #[arg(long)]
+    all: bool,
     /// Output format
     #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
     output: Format,
@@ -50,6 +53,15 @@ impl TxnCommand {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let text = if self.lines.is_empty() { read_lines(invocation)? } else { self.lines.join("\n").into() };
         let txn = parse(utf8::decode(&text, 1)?).map_err(|error| Usage(format!("{error:#}")))?;
+        ensure!(
+            self.all || !txn.then.iter().chain(&txn.otherwise).any(deletes_everything),
+            Usage(
+                "a `delete-all` line would delete every key; nothing was done\n\
+                 hint: if that is what you want, add --all"
+                    .into()
+            )
+        );
+
         let Committed { held, revision, seen } = invocation.client().txn(txn).await?.value;
         let steps = seen.map(|seen| seen.steps);
         match &steps {
@@ -72,6 +84,12 @@ impl TxnCommand {
         }
         Ok(if held { Exit::Ok } else { Exit::Failed })
     }
+}
+
+/// Whether a step deletes all keys. The bounds `\x00` and `\xff` are common ways to write that too.
+fn deletes_everything(step: &Step) -> bool {
+    let Step::Do(Action::Delete(KeyRange { first, end })) = step else { return false };
+    first[..] <= [0][..] && end.as_ref().is_none_or(|end| end.starts_with(&[0xff]))
 }
 
 fn print(done: &StepResult, format: Format) {

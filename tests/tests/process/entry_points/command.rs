@@ -141,7 +141,7 @@ fn typed(call: &Call) -> String {
         Call::Txn { key, below, value, clear, read } => {
             let (clear, read) = (range(clear), range(read));
             let then = format!("then+delete-all+{clear} then+put+{key}+{value} then+list+{read}");
-            format!("txn --output json if+version+{key}+<+{below} {then} else+list+{read}")
+            format!("txn --all --output json if+version+{key}+<+{below} {then} else+list+{read}")
         }
         Call::Get(key) => format!("get {key} --output json"),
         Call::List { keys, limit, reverse, at } => {

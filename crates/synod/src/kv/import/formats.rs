@@ -8,13 +8,12 @@
 //! without such fields is "unmarked", and is read in Synod's format, unless it is part of a range
 //! response from etcd.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::ValueEnum;
 use serde_json::{Deserializer, Value};
 use synod_operator::text;
+use synod_protocol::Revision;
 
 /// The program that wrote an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -27,11 +26,34 @@ pub(super) enum Source {
     Etcd,
 }
 
+/// What an export says about a key's lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Leased {
+    No,
+    Yes,
+    /// The export was written by Synod 0.1.6 or earlier, which didn't show leases.
+    Unknown,
+}
+
 /// A decoded key and its value.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) key: Vec<u8>,
     pub(super) value: Vec<u8>,
+    pub(super) leased: Leased,
+    /// The revisions that created and last modified the key, in Synod's numbering.
+    pub(super) created: Option<Revision>,
+    pub(super) modified: Option<Revision>,
+}
+
+/// What is known about the input as a whole.
+#[derive(Debug, Default)]
+pub(super) struct Summary {
+    /// Whether there was no JSON at all. An export without keys, such as `[]`, doesn't count.
+    pub(super) is_blank: bool,
+    /// Why the export lacks keys or values, if it does.
+    pub(super) gap: Option<&'static str>,
+    pub(super) has_consul_flags: bool,
 }
 
 /// Escapes and shortens a key for an error message.
@@ -40,19 +62,14 @@ pub(super) fn name(key: &[u8]) -> String {
 }
 
 /// Parses a sequence of JSON objects or arrays of objects, regardless of line breaks, and passes
-/// each entry to `take`. Returns notes for the user about data in the export that isn't imported.
+/// each entry to `take`.
 pub(super) fn read(
     input: &str,
     from: Option<Source>,
     take: impl FnMut(Entry) -> anyhow::Result<()>,
-) -> anyhow::Result<Vec<String>> {
-    let mut reader = Reader {
-        from,
-        take,
-        notes: BTreeSet::new(),
-        leased: BTreeSet::new(),
-        evidence: MisreadEvidence::default(),
-    };
+) -> anyhow::Result<Summary> {
+    let summary = Summary { is_blank: input.trim().is_empty(), ..Summary::default() };
+    let mut reader = Reader { from, take, summary, evidence: MisreadEvidence::default() };
     let mut stream = Deserializer::from_str(input).into_iter::<Value>();
     loop {
         let start = input.len() - input[stream.byte_offset()..].trim_start().len();
@@ -60,6 +77,9 @@ pub(super) fn read(
         match stream.next() {
             None => break,
             Some(Ok(document)) => reader.document(&document).with_context(line)?,
+            Some(Err(error)) if error.is_eof() => {
+                bail!("the input is incomplete: the JSON that begins in {} has no end", line())
+            }
             Some(Err(error)) => bail!(
                 "{} isn't the JSON that `synod list --output json`, `consul kv export` or `etcdctl get -w json` \
                  writes: {error}",
@@ -71,24 +91,16 @@ pub(super) fn read(
     if from.is_none() {
         reader.evidence.check()?;
     }
-
-    let mut notes = Vec::from_iter(reader.notes.into_iter().map(String::from));
-    if let Some(example) = reader.leased.first() {
-        notes.push(format!(
-            "leases aren't imported, so the keys that had one will never expire ({} in total, such as {})",
-            reader.leased.len(),
-            name(example)
-        ));
+    if reader.evidence.etcd_keys > 0 && reader.evidence.etcd_values == 0 {
+        reader.summary.gap = Some("no key has a value, as after `etcdctl get --keys-only`");
     }
-    Ok(notes)
+    Ok(reader.summary)
 }
 
 struct Reader<F> {
     from: Option<Source>,
     take: F,
-    notes: BTreeSet<&'static str>,
-    /// The keys that had a lease when they were exported.
-    leased: BTreeSet<Vec<u8>>,
+    summary: Summary,
     evidence: MisreadEvidence,
 }
 
@@ -167,10 +179,6 @@ impl MisreadEvidence {
     /// Fails if the evidence suggests that the input was read in the wrong format.
     fn check(&self) -> anyhow::Result<()> {
         ensure!(
-            self.etcd_keys == 0 || self.etcd_values > 0,
-            "no key has a value, as after `etcdctl get --keys-only`; if all values are empty, add --from etcd"
-        );
-        ensure!(
             !self.is_evident || self.encoded < self.unmarked,
             "all keys and values look like base64, as in etcd's exports: add --from etcd to decode them, or \
              --from synod to store them as they are"
@@ -195,9 +203,9 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             Value::Array(objects) => (objects, self.from),
             _ if !is_response => return self.object(document, self.from),
             _ => {
-                if document["more"] == true {
-                    self.notes
-                        .insert("the export is incomplete, because `etcdctl get --limit` left out some keys");
+                let length = document["kvs"].as_array().map_or(0, Vec::len) as u64;
+                if document["more"] == true || number(document, &["count"]) > Some(length) {
+                    self.summary.gap = Some("etcd has left out some keys, as with `etcdctl get --limit`");
                 }
                 let Some(objects) = document["kvs"].as_array() else {
                     ensure!(
@@ -255,21 +263,41 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             self.evidence.note_consuls(object);
         }
         if source == Source::Consul && is_set(field("flags", "Flags")) {
-            self.notes.insert("some keys have Consul flags, which aren't imported");
+            self.summary.has_consul_flags = true;
+        }
+        if object["more"] == true {
+            self.summary.gap = Some("`synod list --limit` has left out some keys");
         }
         if source == Source::Etcd {
             self.evidence.etcd_keys += 1;
             self.evidence.etcd_values += usize::from(has_any(object, &["value"]));
         }
 
-        // Track which keys have leases. If a key occurs twice, only its later entry counts.
-        if is_set(&object["lease"]) {
-            self.leased.insert(key.clone());
-        } else {
-            self.leased.remove(&key);
-        }
-        (self.take)(Entry { key, value })
+        let revision = |synod: &str, etcd: [&str; 2], consul: &str| match source {
+            Source::Synod => number(object, &[synod]).map(Revision),
+            Source::Consul => number(object, &[consul]).map(Revision),
+            // etcd's revisions are one higher than Synod's.
+            Source::Etcd => number(object, &etcd).map(|it| Revision(it.saturating_sub(1))),
+        };
+        let created = revision("created", ["create_revision", "createRevision"], "CreateIndex");
+        let modified = revision("modified", ["mod_revision", "modRevision"], "ModifyIndex");
+
+        let leased = match object.get("lease") {
+            Some(lease) if is_set(lease) && *lease != "" => Leased::Yes,
+            None if source == Source::Synod && created.is_some() && modified.is_some() => Leased::Unknown,
+            Some(_) | None => Leased::No,
+        };
+        (self.take)(Entry { key, value, leased, created, modified })
     }
+}
+
+/// The whole number in the first of these fields that has one. It may be in quotes or end in `.0`,
+/// because etcd's JSON API and some conversion tools write numbers like that.
+fn number(object: &Value, fields: &[&str]) -> Option<u64> {
+    fields.iter().find_map(|field| {
+        let text = object[field].as_str().map_or_else(|| object[field].to_string(), String::from);
+        text.trim().trim_end_matches(".0").parse().ok()
+    })
 }
 
 /// Whether `coded` is the base64 encoding of printable ASCII text.
@@ -288,12 +316,7 @@ fn has_any(object: &Value, fields: &[&str]) -> bool {
 /// So Synod's fields are checked first, and the fields of etcd and Consul count only if they
 /// contain numbers.
 fn detect_source(object: &Value) -> Option<Source> {
-    // Accept a number in quotes too, because etcd's JSON API and some conversion tools write
-    // numbers as strings.
-    let is_number = |field: &str| {
-        object[field].is_number()
-            || object[field].as_str().is_some_and(|text| text.trim().parse::<u64>().is_ok())
-    };
+    let is_number = |field: &str| object[field].is_number() || number(object, &[field]).is_some();
     if has_any(object, &["created", "modified", "value_base64"]) {
         Some(Source::Synod)
     } else if ["create_revision", "mod_revision", "createRevision", "modRevision"].into_iter().any(is_number)
@@ -319,15 +342,19 @@ fn decode(coded: &str, field: &str, key: &[u8], source: Source) -> anyhow::Resul
 mod tests {
     use super::*;
 
-    /// The entries as `KEY=VALUE`, then the notes; or the error.
+    /// The entries as `KEY=VALUE`, then what the export lacks; or the error.
     fn outcome(input: &str, from: Option<Source>) -> String {
         let mut words = Vec::new();
-        let notes = read(input, from, |Entry { key, value }| {
+        let summary = read(input, from, |Entry { key, value, .. }| {
             words.push(format!("{}={}", text::escape(&key), text::escape(&value)));
             Ok(())
         });
-        match notes {
-            Ok(notes) => [words, notes].concat().join(" "),
+        match summary {
+            Ok(summary) => {
+                words.extend(summary.gap.map(String::from));
+                words.extend(summary.has_consul_flags.then(|| "with flags".into()));
+                words.join(" ")
+            }
             Err(error) => format!("{error:#}"),
         }
     }
@@ -370,6 +397,27 @@ mod tests {
     }
 
     #[test]
+    fn only_an_export_of_an_earlier_release_has_unknown_leases() {
+        for (fields, expected) in [
+            (r#""created":1"#, Leased::No),
+            (r#""created":1,"modified":2,"lease":null"#, Leased::No),
+            (r#""created":1,"modified":2,"lease":"7f""#, Leased::Yes),
+            (r#""created":1.0,"modified":"2""#, Leased::Unknown),
+            (r#""mod_revision":2"#, Leased::No),
+            (r#""mod_revision":2,"lease":-7"#, Leased::Yes),
+        ] {
+            let mut leased = None;
+            let input = format!(r#"{{"key":"YQ==","value":"",{fields}}}"#);
+            read(&input, None, |entry| {
+                leased = Some(entry.leased);
+                Ok(())
+            })
+            .unwrap();
+            assert_eq!(leased, Some(expected), "{fields}");
+        }
+    }
+
+    #[test]
     fn what_might_be_misread_or_lost_is_named() {
         for (input, words) in [
             (r#"{"key":"YQ==","value":"ODA="}"#, "look like base64"),
@@ -385,9 +433,12 @@ mod tests {
             (r#"[{"key":"a","value":"ODA="},{"key":"b","flags":7,"value":"ODA="}]"#, "--from consul"),
             (r#"{"key":"a","flags":0}"#, "needs a string field `value`"),
             (r#"{"key":"a","value":1}"#, "needs a string field `value`"),
-            (r#"{"key":"a","flags":7,"value":""}"#, "flags, which aren't imported"),
-            (r#"{"kvs":[{"key":"YQ==","value":"ODA=","lease":7}]}"#, "never expire"),
-            (r#"{"kvs":[],"more":true}"#, "is incomplete"),
+            (r#"{"key":"a","flags":7,"value":""}"#, "with flags"),
+            (r#"{"kvs":[],"more":true}"#, "left out"),
+            (r#"{"kvs":[{"key":"YQ==","value":"ODA="}],"count":"2"}"#, "left out"),
+            (r#"{"key":"a","value":"","more":true}"#, "left out"),
+            ("{\"key\":\"a\",\"value\":\"\"}\n{\"key\":\"b\",\"value\":\"\"", "begins in line 2 has no end"),
+            (r#"[{"key":"a","flags":0,"value":""},"#, "has no end"),
             (&format!(r#"{{"key":"{}"}}"#, "k".repeat(9_999))[..], "k... needs"),
         ] {
             let outcome = outcome(input, None);
