@@ -114,8 +114,8 @@ pub struct Import {
 }
 
 impl Import {
-    /// Forms a new cluster so that it serves nothing until the import has loaded it. Does nothing if
-    /// the import can't load it, or if the operator must first form it to enable authentication.
+    /// Forms a new cluster so that it serves nothing until the import has loaded it. Does nothing
+    /// if the import can't load it, or if the operator must first form it to enable authentication.
     ///
     /// # Errors
     /// If etcd can't be read, or the formation fails.

@@ -112,8 +112,8 @@ pub(super) struct Overwrite<'a> {
 }
 
 impl Overwrite<'_> {
-    /// Copies the range `keys`. Keys that are already equal and in order aren't written. Returns the
-    /// etcd revision that was copied, and the keys' leases.
+    /// Copies the range `keys`. Keys that are already equal and in order aren't written. Returns
+    /// the etcd revision that was copied, and the keys' leases.
     pub(super) async fn run(
         mut self,
         keys: &KeyRange,

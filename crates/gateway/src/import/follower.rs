@@ -10,8 +10,8 @@
 //! exact, each command states the revision at which it expects Synod to be. If a client has written
 //! to Synod, the revision differs, and Synod rejects the command.
 //!
-//! The stores have then *diverged*, and the import stops. If a revision can't be replayed unchanged,
-//! the follower ends with [`Inexact`], and the keys can only be copied again without revisions.
+//! The stores have then *diverged*, and the import stops. If a revision can't be replayed
+//! unchanged, the follower ends with [`Inexact`], and the keys must be copied without revisions.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

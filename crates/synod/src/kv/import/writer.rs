@@ -1,8 +1,8 @@
-//! Writes the keys of `synod import` in the order of their creation, on which locks and queues rely.
+//! Writes the keys of `synod import` in their order of creation, on which locks and queues rely.
 //!
-//! Concurrent requests may take effect in any order, and one request at a time would be slow. So the
-//! puts are sent in rounds, and each has the condition that its predecessor has been written in the
-//! same round. A put that arrives too early does nothing, and is repeated in the next round.
+//! Concurrent requests may take effect in any order, and one request at a time would be slow. So
+//! the puts are sent in rounds, and each has the condition that its predecessor has been written in
+//! the same round. A put that arrives too early does nothing, and is repeated in the next round.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
