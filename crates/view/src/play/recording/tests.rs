@@ -127,3 +127,15 @@ fn a_leader_that_died_later_was_elected_all_the_same() {
     assert_eq!(narrated[4].what, "a1 and a2 have promised: p2 leads.");
     assert!(narrated.last().unwrap().why.contains("has no disk"));
 }
+
+#[test]
+fn a_minute_that_an_earlier_release_saved_opens_whole() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/0d484502/recording.json");
+    let saved = std::fs::read(path).unwrap();
+    let opened = open(&saved).unwrap();
+
+    let json = |text: &[u8]| serde_json::from_slice::<serde_json::Value>(text).unwrap();
+    assert_eq!(json(opened.file.as_bytes()), json(&saved), "saving it again loses something");
+    assert!(opened.first_stop.is_some(), "the leader was killed");
+    assert!(opened.narrated.iter().any(|moment| moment.mark == Mark::Chosen));
+}
