@@ -3,8 +3,8 @@
 #   scripts/build-cache.sh DIRECTORY
 #
 # Cargo judges our sources by their timestamps, and never removes the program of a deleted target. So nothing that it built
-# from our sources may stay. What stays is identified by its contents: dependencies (by their locked version), the compiler's
-# incremental state (by hashes), and the API of the last release (by its commit).
+# from our sources may stay. What stays is identified by its contents: dependencies (by their locked version) and the compiler's
+# incremental state (by hashes).
 set -euo pipefail
 shopt -s nullglob
 
@@ -37,8 +37,7 @@ keep_only() {
     [ ! -d "$1" ] || find "$1" -mindepth 1 -maxdepth 1 "${kept[@]}" -exec rm -rf {} +
 }
 
-keep_only . synod-cache-compilers CACHEDIR.TAG debug first old-tokio api bugs
-keep_only api '*-json'
+keep_only . synod-cache-compilers CACHEDIR.TAG debug first old-tokio bugs
 keep_only bugs '*.times'
 keep_only old-tokio target
 for profile in debug first old-tokio/target/debug; do

@@ -2,7 +2,7 @@
 # Everything that must hold before a change goes in; CI runs scripts/test.sh and then this. Needs a Rust toolchain and a C linker, and installs
 # what is missing of them where it can. Works on a clean clone and from any directory; CARGO_TARGET_DIR is respected.
 #   scripts/check.sh                all steps
-#   scripts/check.sh fmt clippy     only these (fmt lint deny clippy doc api test)
+#   scripts/check.sh fmt clippy     only these (fmt lint deny clippy doc client test)
 #   scripts/check.sh count          on request: prints what a put and a get cost; needs a release build, and judges nothing
 #   scripts/check.sh page           on request: synod-view for browsers, macOS and Windows, and the test of its site
 #   scripts/check.sh msrv           on request: the oldest supported Rust compiles the workspace, with and without Cargo.lock
@@ -12,8 +12,8 @@
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 
-# Programs written for the last release must compile. It passed the same check against the one before it, so this covers both.
-released=78df88c6
+# The chart is compared with that of the last release.
+released=0d484502
 # Files that this commit lacks are linted.
 unlinted=15f95a26
 # Tools that this script installs outlive the clone, because some take minutes to compile. Those on PATH come first.
@@ -119,20 +119,9 @@ need() {
         go | gofmt) install golang-go ;;
         ruff) install_python ruff 0.17.8 ;;
         mypy) install_python mypy 2.5.0 ;;
-        # Optimizing it takes longer than it saves.
-        cargo-semver-checks)
-            cargo install --locked --debug --root "$tools" cargo-semver-checks@0.51.0 \
-                --config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0'
-            ;;
         esac
         command -v "$tool" >/dev/null || fail "$tool could not be installed: install it, then run this again"
     done
-}
-
-api() {
-    need_commit "$released"
-    need cargo-semver-checks
-    scripts/api.sh "$released" && scripts/old-tokio.sh
 }
 
 lint() {
@@ -236,7 +225,7 @@ run() {
     advisories) step advisories deny advisories ;;
     msrv) step msrv msrv ;;
     package) step package scripts/package.sh ;;
-    api) step api api ;;
+    client) step client scripts/old-tokio.sh ;;
     chart) step chart chart ;;
     page) step page page ;;
     count) step count count ;;
@@ -251,12 +240,12 @@ run() {
         finish "${building:-}"
         SYNOD_SIMULATION_SEEDS=1000 SYNOD_TORTURE_MINUTES=2 step processes in_copy --part processes
         ;;
-    *) fail "no step called $1; there are fmt, lint, deny, clippy, doc, api, test, count, page, msrv, package, chart, advisories" ;;
+    *) fail "no step called $1; there are fmt, lint, deny, clippy, doc, client, test, count, page, msrv, package, chart, advisories" ;;
     esac
 }
 
 prepare
-[ $# -gt 0 ] || set -- fmt lint deny clippy doc api test
+[ $# -gt 0 ] || set -- fmt lint deny clippy doc client test
 steps=("$@")
 if [[ " ${steps[*]} " == *" page "* || ($(id -u) != 0 && " ${steps[*]} " == *" test "*) ]]; then
     # In the foreground, sudo can ask for a password.

@@ -19,7 +19,6 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 env:
-  # The API check reads one version of rustdoc's JSON: raise this together with rustdoc-types.
   RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:
@@ -29,11 +28,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [fmt lint clippy doc, deny advisories, api, msrv, package, chart]
+        steps: [fmt lint clippy doc, deny advisories, client, msrv, package, chart]
     steps:
       - uses: actions/checkout@v5
         with:
-          # The linters and the API check compare with earlier releases.
+          # The linters and the chart's tests compare with earlier releases.
           fetch-depth: 0
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy

@@ -1,10 +1,12 @@
 //! What releases promise each other: programs go on working, and data opens whole.
 //!
-//! Each directory of `tests/released` has what one release left behind, and is never changed: a
-//! program, the data of three acceptors and two learners, a backup, and what must be found in them.
+//! Each directory of `tests/released` has what one release left behind, and is never changed: the
+//! data of three acceptors and two learners, a backup, and what must be found in them.
 //! `log.tar.xz` is a lone acceptor's whole log; `chain.txt` has its last slot, and the hash chain
 //! that the release's learner had there. A release with `at-20.json`, its keys at revision 20, has
 //! the history and an archive in its data. `like-etcd.tar.xz` is a directory of `--like-etcd`.
+
+mod json_keys;
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
@@ -22,7 +24,8 @@ const LIST: &[&str] = &["list", "--output", "json"];
 
 fn releases() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
-    let releases: Vec<_> = folder.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+    let entries = folder.read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let releases: Vec<_> = entries.filter(|path| path.is_dir()).collect();
     assert!(!releases.is_empty());
     releases
 }
@@ -63,12 +66,10 @@ fn printed(daemons: &Daemons, source: &str, dependencies: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn programs_of_earlier_releases_compile_and_work() {
-    for release in releases() {
-        let daemons = Daemons::formed("released-program", (3, 1, 1)).await;
-        let source = read_to_string(release.join("client.rs")).unwrap();
-        assert_eq!(printed(&daemons, &source, &["synod_client", "synod_protocol", "tokio"]), "right\n");
-    }
+async fn the_program_with_every_documented_name_compiles_and_works() {
+    let daemons = Daemons::formed("released-program", (1, 1, 1)).await;
+    let source = include_str!("../../released/documented.rs");
+    assert_eq!(printed(&daemons, source, &["synod_client", "synod_test_cluster"]), "right\n");
 }
 
 #[tokio::test]
