@@ -76,6 +76,18 @@ pub enum ReconfigurationError {
         /// The number of acceptor failures that the next roster would tolerate.
         heir: usize,
     },
+    /// In the next roster, fewer learners than acceptors could be lost.
+    #[error(
+        "this change would reduce the number of learners that may be lost from {now} to {next}, and only \
+         learners hold the older writes; nothing was changed\n\
+         hint: add a learner in the same command, or accept the risk with --survive {next}"
+    )]
+    FewerLearners {
+        /// The number of learners that the current roster can lose.
+        now: usize,
+        /// The number of learners that the next roster could lose.
+        next: usize,
+    },
     /// A new acceptor doesn't answer.
     #[error(
         "{acceptor} doesn't answer at {address} ({error}); nothing was changed\n\

@@ -221,3 +221,25 @@ fn a_client_that_keeps_its_connection_outlives_all_members_of_its_file() {
         assert_eq!(watch.next().await.unwrap().key, "after");
     });
 }
+
+#[test]
+fn learners_leave_freely_until_they_limit_the_fault_tolerance() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("fewer-learners", (3, 1, 3)).await;
+        let removal = |ids: &[u16], survive| Edit {
+            remove: ids.iter().map(|id| LearnerId(*id).into()).collect(),
+            survive,
+            ..Edit::default()
+        };
+
+        for survive in [None, Some(1)] {
+            let edit = removal(&[2, 3], survive);
+            let refusal =
+                membership::reconfigure(&daemons.cluster, &edit, DEADLINE, |_| {}).await.unwrap_err();
+            synod_tests::says(&refusal.to_string(), &["from 2 to 0", "--survive 0"]);
+        }
+        daemons.change(&removal(&[3], None)).await;
+        daemons.change(&removal(&[2], Some(0))).await;
+        assert_eq!(daemons.cluster.learners.len(), 1);
+    });
+}

@@ -94,10 +94,7 @@ pub(super) async fn reconfigure_and_move(
             return Ok((membership.rosters, false));
         }
 
-        let (before, after) = (now.quorums.failures_survived(), next.quorums.failures_survived());
-        if after < before && edit.survive.is_none_or(|min| after < min) && !is_same {
-            return Err(ReconfigurationError::Fewer { now: before, heir: after });
-        }
+        keep_fault_tolerance(now, &next, edit.survive)?;
 
         let target = if is_same { (**now).clone() } else { next };
         if reported_number != Some(target.number) {
@@ -118,6 +115,32 @@ pub(super) async fn reconfigure_and_move(
             return Ok((rosters, true));
         }
     }
+}
+
+/// Refuses a roster that tolerates fewer failures than the current one, unless it still tolerates
+/// `survive`.
+fn keep_fault_tolerance(
+    now: &Roster,
+    next: &Roster,
+    survive: Option<usize>,
+) -> Result<(), ReconfigurationError> {
+    let is_refused = |before: usize, after: usize| after < before && survive.is_none_or(|min| after < min);
+
+    let acceptors_now = now.quorums.failures_survived();
+    let acceptors_next = next.quorums.failures_survived();
+    if is_refused(acceptors_now, acceptors_next) {
+        return Err(ReconfigurationError::Fewer { now: acceptors_now, heir: acceptors_next });
+    }
+
+    // One learner must remain. Learners limit the cluster's tolerance only if fewer of them may be
+    // lost than of the acceptors.
+    let spare_learners = |roster: &Roster| roster.learners().count().saturating_sub(1);
+    let learners_now = spare_learners(now);
+    let learners_next = spare_learners(next);
+    if is_refused(learners_now.min(acceptors_next), learners_next) {
+        return Err(ReconfigurationError::FewerLearners { now: learners_now, next: learners_next });
+    }
+    Ok(())
 }
 
 /// In etcd mode, refuses edits that would make the roster disagree with the member list that etcd's

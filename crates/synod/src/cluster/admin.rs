@@ -168,7 +168,7 @@ struct Change {
     /// Sizes of Phase-1 and Phase-2 quorums [default: majorities]
     #[arg(long, value_name = "P1,P2", value_parser = quorums, group = "what")]
     quorums: Option<(usize, usize)>,
-    /// Accept a lower fault tolerance than before: at least this many acceptor failures
+    /// Accept a lower fault tolerance than before: at least this many failed acceptors or learners
     #[arg(long, value_name = "FAILURES")]
     survive: Option<usize>,
     /// Don't wait until these acceptors answer and have caught up
