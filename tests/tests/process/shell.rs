@@ -22,6 +22,11 @@ fn conditions_scripts_and_mistakes_have_their_exit_codes() {
 }
 
 #[test]
+fn missing_input_or_output_is_not_mistaken_for_an_empty_value() {
+    run("shell-missing", include_str!("shell/missing.sh"));
+}
+
+#[test]
 fn each_flag_of_what_reads_shows_in_what_is_printed() {
     run("shell-reading", include_str!("shell/reading.sh"));
 }

@@ -352,5 +352,14 @@ fn read_value(invocation: &Invocation) -> anyhow::Result<Bytes> {
     let mut value = Vec::new();
     let read = stdin.lock().take(MAX_VALUE_BYTES + 1).read_to_end(&mut value);
     read.context("cannot read the value from standard input; nothing was done")?;
+
+    // This is what a failed command in a pipe leaves, or an unquoted variable that is empty.
+    if value.is_empty() {
+        bail!(Usage(
+            "no value was given, and standard input is empty; nothing was done\n\
+             hint: to store an empty value, pass '' as the value"
+                .into()
+        ));
+    }
     Ok(value.into())
 }

@@ -32,7 +32,8 @@ Lines:
 
 Put words with spaces in \"double quotes\"; \\xNN is any byte; # begins a comment.
 
-Exit code 1 if a condition didn't hold, 2 if a line can't be parsed.";
+Exit code 1 if a condition didn't hold, 2 if a line can't be parsed, 4 if the results of the reads are
+unavailable.";
 
 /// Run an atomic transaction: one list of steps if all conditions hold, otherwise another.
 #[derive(Debug, Args)]
@@ -62,7 +63,10 @@ impl TxnCommand {
             )
         );
 
-        let Committed { held, revision, seen } = invocation.client().txn(txn).await?.value;
+        let Committed { held, revision, seen } = invocation.client().txn(txn.clone()).await?.value;
+        let branch = if held { &txn.then } else { &txn.otherwise };
+        let lacks_reads =
+            seen.is_none() && branch.iter().any(|step| matches!(step, Step::Do(Action::Read(_))));
         let steps = seen.map(|seen| seen.steps);
         match &steps {
             _ if self.output == Format::Json => {
@@ -71,16 +75,22 @@ impl TxnCommand {
                 print_json(&json!({"held": held, "revision": revision, "steps": steps}));
             }
             Some(steps) => steps.iter().for_each(|done| print(done, self.output)),
-            None => eprintln!(
-                "the transaction ran, but the results of its reads are unavailable: they exceed the 8 \
-                 MiB limit of a response, or the learner that had them has stopped\n\
-                 hint: read the keys with `synod list`"
-            ),
+            None => {}
         }
         let held_words = if held { "the conditions held" } else { "a condition didn't hold" };
         match revision {
             Some(revision) => eprintln!("{held_words}; revision {revision}"),
             None => eprintln!("{held_words}; nothing was changed"),
+        }
+
+        // With any other exit code, a script would conclude from the empty output that no key exists.
+        if lacks_reads {
+            eprintln!(
+                "the transaction ran, but the results of its reads are unavailable: they exceed the 8 \
+                 MiB limit of a response, or the learner that had them has stopped\n\
+                 hint: read the keys with `synod list`"
+            );
+            return Ok(Exit::Unknown);
         }
         Ok(if held { Exit::Ok } else { Exit::Failed })
     }
