@@ -36,5 +36,6 @@ fn main() -> ExitCode {
 }
 
 fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
+    synod_daemon::refuse_tmpfs(&flags.data_dir, &flags.data_dir)?;
     setup.clone().run_service(synod_acceptor::daemon::open(setup, &flags.data_dir)?)
 }

@@ -17,6 +17,7 @@ use synod_protocol::cluster::{Override, Settings};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 
+use crate::data_dir::tmpfs::ALLOW_TMPFS_VARIABLE;
 use crate::startup_check::{NextStart, StartupCheck};
 
 /// Flags that every daemon takes.
@@ -268,8 +269,17 @@ impl Arguments {
 #[doc(hidden)]
 pub const GATEWAY_THREADS_VARIABLE: &str = "SYNOD_GATEWAY_THREADS";
 
+/// The environment variables that are neither flags nor tuning keys, and are read where they apply.
+const OTHER_VARIABLES: [&str; 5] = [
+    GATEWAY_THREADS_VARIABLE,
+    ALLOW_TMPFS_VARIABLE,
+    synod_protocol::cluster::OpenPort::VARIABLE,
+    synod_link::ALLOW_ANONYMOUS_CLIENTS,
+    synod_link::ALLOW_FOREIGN_CERTIFICATES,
+];
+
 /// The tuning keys that the environment and then `--set` set, and the `SYNOD_*` variables that are
-/// neither such keys nor `known`. A scrub variable with an invalid value is among the latter.
+/// neither such keys nor `known`.
 pub fn tuning_overrides(
     set: &[String],
     known: &BTreeSet<String>,
@@ -293,13 +303,7 @@ fn overrides_of(
         let name = name.to_string_lossy();
         let Some(rest) = name.strip_prefix("SYNOD_") else { continue };
         let key = rest.to_ascii_lowercase();
-        if known.contains(name.as_ref())
-            || name == GATEWAY_THREADS_VARIABLE
-            || name == synod_protocol::cluster::OpenPort::VARIABLE
-        {
-            continue;
-        }
-        if [synod_link::ALLOW_ANONYMOUS_CLIENTS, synod_link::ALLOW_FOREIGN_CERTIFICATES].contains(&&*name) {
+        if known.contains(name.as_ref()) || OTHER_VARIABLES.contains(&name.as_ref()) {
             continue;
         }
         let upper = !rest.contains(|letter: char| letter.is_ascii_lowercase());
@@ -312,35 +316,9 @@ fn overrides_of(
             continue;
         }
         let value = value.to_string_lossy().into_owned();
-        let setting = Override { source_name: name.into_owned(), key, value };
-
-        // Release 0.1.5 ignored the scrub variables, so no value of them may prevent a start.
-        let is_ignored = Settings::SCRUB_KEYS.contains(&setting.key.as_str())
-            && Settings::parse_with("name = 'any'", std::slice::from_ref(&setting)).is_err();
-        if !is_ignored {
-            overrides.push(setting);
-        } else if !setting.value.trim().is_empty() {
-            unknown.push(setting.source_name);
-        }
+        overrides.push(Override { source_name: name.into_owned(), key, value });
     }
     (overrides, unknown)
-}
-
-/// Removes the scrub variables from the ignored variables that [`tuning_overrides`] has returned.
-/// Returns a warning for each, which says what value it needs.
-#[doc(hidden)]
-pub fn take_scrub_warnings(ignored: &mut Vec<String>) -> Vec<String> {
-    let mut warnings = Vec::new();
-    ignored.retain(|name| {
-        let needed = match name.as_str() {
-            "SYNOD_SCRUB_INTERVAL_S" => "a whole number of seconds, such as 86400",
-            "SYNOD_SCRUB_BYTES_PER_S" => "a whole number of bytes, 65536 or more",
-            _ => return true,
-        };
-        warnings.push(format!("ignoring {name}, because its value is invalid: expected {needed}"));
-        false
-    });
-    warnings
 }
 
 fn ids(kind: RoleKind, cluster: &Cluster) -> Vec<u16> {

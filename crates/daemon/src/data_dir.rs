@@ -9,6 +9,7 @@ pub(crate) mod cluster_version;
 pub(crate) mod open;
 pub(crate) mod placement;
 pub(crate) mod starts;
+pub(crate) mod tmpfs;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -16,7 +17,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use synod_journal::directory::{Ancestors, LOCK, lock_file};
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_missing};
 use synod_protocol::{Halt, HaltCause, NodeId};
@@ -25,8 +26,6 @@ use tracing::{error, info, warn};
 
 use crate::config::RoleKind;
 
-/// Linux's magic numbers of tmpfs and ramfs.
-const MEMORY_FILESYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 /// Time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -67,8 +66,7 @@ impl DataDir {
             )
         };
         let identities = [identity(&directory).map_err(stat_failed)?, identity(&lock).map_err(stat_failed)?];
-        let is_in_memory =
-            statfs(&directory).is_ok_and(|disk| MEMORY_FILESYSTEMS.contains(&(disk.f_type as u32)));
+        let is_in_memory = tmpfs::is_in_memory(&directory);
         if is_in_memory {
             warn!(
                 %path,

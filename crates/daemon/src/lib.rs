@@ -64,10 +64,12 @@ pub use compat::*;
 pub use condition::{Condition, RoleReport};
 pub use config::{Arguments, ConfigError, LogFormat, RoleKind};
 #[doc(hidden)]
-pub use config::{GATEWAY_THREADS_VARIABLE, take_scrub_warnings, tuning_overrides};
+pub use config::{GATEWAY_THREADS_VARIABLE, tuning_overrides};
 pub use data_dir::cluster_version::CLUSTER_VERSION_FILE;
 #[doc(hidden)]
 pub use data_dir::cluster_version::read as recorded_cluster_version;
+#[doc(hidden)]
+pub use data_dir::tmpfs::refuse_tmpfs;
 pub use embedded::serve;
 pub use failure::Failure;
 #[doc(hidden)]

@@ -163,10 +163,6 @@ pub fn warn_of_settings(cluster: &Cluster, settings: &Settings, unknown: &[Strin
         );
     }
 
-    let mut unknown = unknown.to_vec();
-    for warning in crate::config::take_scrub_warnings(&mut unknown) {
-        warn!(reason = %warning, "a setting may not have the intended effect");
-    }
     if !unknown.is_empty() {
         let variables = unknown.join(", ");
         warn!(

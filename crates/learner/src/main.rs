@@ -55,5 +55,6 @@ impl Flags {
 }
 
 fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
+    synod_daemon::refuse_tmpfs(&flags.data_dir, &flags.data_dir)?;
     setup.clone().run_service(open(setup, &flags.data_dir, flags.engine)?)
 }

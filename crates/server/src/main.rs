@@ -19,7 +19,7 @@ use synod_gateway::like_etcd;
 use synod_gateway::settings::Settings;
 use synod_journal::directory::{Readers, replace};
 use synod_protocol::cluster::{Override, Settings as FileSettings, tables};
-use synod_protocol::{ClientId, Cluster};
+use synod_protocol::{ClientId, Cluster, NodeId};
 use tracing::{info, warn};
 
 const PROGRAM: &str = "synod-server";
@@ -231,11 +231,14 @@ impl Flags {
         RoleFinder::new(cluster.clone(), self.selection.clone(), self.directories()).await
     }
 
-    /// Checks the listen addresses and certificates of the roles that were `found` for this host,
+    /// Checks the addresses, certificates and directories of the roles that were `found` for this host,
     /// and builds the server's plan.
     fn plan(&self, cluster: &Cluster, settings: &FileSettings, found: HostRoles) -> Result<ServerPlan> {
         composition::check_roles(cluster, &found)?;
         let HostRoles { roles, gateway } = found;
+        for role in roles.iter().filter(|role| !matches!(role.node, NodeId::Proposer(_))) {
+            synod_daemon::refuse_tmpfs(&role.directory, self.data_dir.as_ref().unwrap_or(&role.directory))?;
+        }
 
         // In a cluster with TLS, forming the cluster requires a client certificate. If this server
         // has none, it leaves the formation to another server.

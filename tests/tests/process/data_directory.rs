@@ -1,11 +1,12 @@
-//! A data directory is readable for its owner alone, and its process stops if it disappears.
+//! A data directory is on a disk and readable for its owner alone. Its process stops if it
+//! disappears.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use synod_protocol::{AcceptorId, LearnerId, NodeId};
-use synod_tests::Daemons;
+use synod_tests::{Daemons, command, says};
 
 /// Checks that only the owner can use the directory and everything in it.
 fn is_private(path: &Path) {
@@ -41,5 +42,66 @@ async fn data_is_for_its_process_alone_and_missed_when_it_goes() {
         assert_eq!(code, Some(1), "it may come back: {log}");
         assert!(log.contains("Check that the disk is mounted"), "{log}");
         assert!(log.contains("was removed, renamed or replaced") && log.contains("synod status"), "{log}");
+    }
+}
+
+#[test]
+fn a_directory_in_memory_is_refused_unless_it_was_asked_for() {
+    let daemons = Daemons::prepare("refused-tmpfs", (1, 1, 1), "");
+    if !Path::new("/dev/shm").is_dir() {
+        return synod_tests::skip("no /dev/shm");
+    }
+    let memory = Path::new("/dev/shm").join(daemons.folder.file_name().unwrap());
+    let link = daemons.folder.join("link");
+    std::os::unix::fs::symlink("/dev/shm", &link).unwrap();
+    let behind_link = link.join(memory.file_name().unwrap());
+
+    // A process that does start exits with 0 at once, because its lifeline is closed.
+    let run = |line: &str, directory: &Path, allowed: &str| {
+        let (program, flags) = line.split_once(' ').unwrap();
+        let mut command = command(program);
+        command
+            .args(flags.split(' '))
+            .arg(directory)
+            .args(["--id=1", "--lifeline", "--cluster"])
+            .arg(&daemons.file);
+        let command = command.env("SYNOD_DATA_DIR", &daemons.folder).env("SYNOD_ALLOW_TMPFS", allowed);
+        let output = command.output().unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+
+    let check = "synod-server --check-config --data-dir";
+    for (line, directory) in [
+        ("synod-acceptor --data-dir", &memory),
+        ("synod-learner --data-dir", &behind_link),
+        ("synod-server --data-dir", &memory),
+        ("synod-server --learner-dir", &memory),
+        (check, &memory),
+    ] {
+        let (code, log) = run(line, directory, "0");
+        assert_eq!(code, Some(2), "{line}: {log}");
+        says(&log, &["in memory (tmpfs)", "SYNOD_ALLOW_TMPFS=1"]);
+        assert!(!memory.exists(), "{line} has left files");
+    }
+
+    for (directory, allowed) in [(&*memory, "1"), (Path::new("/dev/shm"), ""), (&daemons.folder, "")] {
+        let (code, log) = run(check, directory, allowed);
+        assert!(code == Some(0) && !log.contains("SYNOD_ALLOW_TMPFS"), "{directory:?}: {log}");
+    }
+}
+
+#[test]
+fn an_invalid_scrub_variable_fails_the_check_of_the_configuration() {
+    let daemons = Daemons::prepare("scrub-variables", (1, 1, 1), "");
+    let file = daemons.file.to_str().unwrap();
+    for flags in [&["--cluster", file][..], &["--like-etcd"]] {
+        for (value, code) in [("1h", 2), ("3600", 0)] {
+            let mut server = command("synod-server");
+            server.args(flags).args(["--check-config", "--data-dir"]).arg(daemons.folder.join("data"));
+            let output = server.env("SYNOD_SCRUB_INTERVAL_S", value).output().unwrap();
+            let log = String::from_utf8(output.stderr).unwrap();
+            assert_eq!(output.status.code(), Some(code), "{flags:?}: {log}");
+            assert_eq!(log.contains("SYNOD_SCRUB_INTERVAL_S"), code == 2, "{flags:?}: {log}");
+        }
     }
 }

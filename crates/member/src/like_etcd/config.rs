@@ -54,9 +54,8 @@ impl MemberConfig {
     pub fn read(arguments: &[String], variables: &BTreeMap<String, String>) -> Result<MemberConfig> {
         let (flags, mut warnings) = Flags::read(arguments, variables.clone().into_iter())?;
         let environment = variables.iter().map(|(name, value)| (name.into(), value.into()));
-        let (mut overrides, mut other_variables) =
+        let (mut overrides, other_variables) =
             synod_daemon::tuning_overrides(&[], &BTreeSet::new(), environment).map_err(Failure::from)?;
-        warnings.extend(synod_daemon::take_scrub_warnings(&mut other_variables));
         warnings.extend(warning_of_ignored(other_variables, variables, &flags));
 
         if let Some(ms @ 1..) = flags.election_timeout.or_warn(&mut warnings) {

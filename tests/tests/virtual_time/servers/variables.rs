@@ -33,17 +33,3 @@ fn variables_configure_scrubs_and_only_those_without_effect_are_named() {
         assert!(log.matches("scrub completed").count() > 2, "the interval is ignored");
     });
 }
-
-#[test]
-fn invalid_scrub_variables_are_ignored_with_a_warning_and_empty_ones_without() {
-    for_seeds(async || {
-        let all = hosts::<1>();
-        let [member] = &all;
-        member.tuning.set(&[("SYNOD_SCRUB_INTERVAL_S", ""), ("SYNOD_SCRUB_BYTES_PER_S", "0")]);
-        found(&all, "").await;
-
-        let log = member.log();
-        says(&log, &["ignoring SYNOD_SCRUB_BYTES_PER_S", "65536 or more"]);
-        assert!(!log.contains("SYNOD_SCRUB_INTERVAL_S"), "an empty variable is named");
-    });
-}
