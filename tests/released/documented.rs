@@ -249,7 +249,7 @@ async fn locks(client: &Client) -> Any {
     assert!(client.try_lock("reports", LONG).await?.is_none());
     save(client, &lock).await?;
 
-    let is_held = Predicate::Created(Comparison::Equal, lock.token());
+    let is_held = Predicate::Created(Comparison::Equal, lock.token().created());
     assert!(client.txn(Txn::new().when(KeyRange::one(lock.key().clone()), is_held)).await?.value.held);
 
     client.delete(lock.key().clone()).await?;
