@@ -75,6 +75,7 @@ const TOP: &[&str] = &[
     "Cargo.toml",
     "Cargo.lock",
     "README.md",
+    "CHANGELOG.md",
     "LICENSE-MIT",
     "LICENSE-APACHE",
     "rust-toolchain.toml",
