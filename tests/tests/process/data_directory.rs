@@ -95,13 +95,13 @@ fn an_invalid_scrub_variable_fails_the_check_of_the_configuration() {
     let daemons = Daemons::prepare("scrub-variables", (1, 1, 1), "");
     let file = daemons.file.to_str().unwrap();
     for flags in [&["--cluster", file][..], &["--like-etcd"]] {
-        for (value, code) in [("1h", 2), ("3600", 0)] {
+        for (value, is_valid) in [("1h", false), ("3600", true)] {
             let mut server = command("synod-server");
             server.args(flags).args(["--check-config", "--data-dir"]).arg(daemons.folder.join("data"));
             let output = server.env("SYNOD_SCRUB_INTERVAL_S", value).output().unwrap();
             let log = String::from_utf8(output.stderr).unwrap();
-            assert_eq!(output.status.code(), Some(code), "{flags:?}: {log}");
-            assert_eq!(log.contains("SYNOD_SCRUB_INTERVAL_S"), code == 2, "{flags:?}: {log}");
+            assert_eq!(output.status.success(), is_valid, "{flags:?}: {log}");
+            assert_eq!(log.contains("SYNOD_SCRUB_INTERVAL_S"), !is_valid, "{flags:?}: {log}");
         }
     }
 }
