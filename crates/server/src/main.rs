@@ -231,8 +231,8 @@ impl Flags {
         RoleFinder::new(cluster.clone(), self.selection.clone(), self.directories()).await
     }
 
-    /// Checks the addresses, certificates and directories of the roles that were `found` for this host,
-    /// and builds the server's plan.
+    /// Checks the addresses, certificates and directories of the roles that were `found` for this
+    /// host, and builds the server's plan.
     fn plan(&self, cluster: &Cluster, settings: &FileSettings, found: HostRoles) -> Result<ServerPlan> {
         composition::check_roles(cluster, &found)?;
         let HostRoles { roles, gateway } = found;

@@ -70,7 +70,7 @@ impl Program {
         for name in PER_PROCESS_VARIABLES {
             command.env_remove(name);
         }
-        // A supervised cluster is for experiments and tests, which often run in a temporary directory.
+        // A supervised cluster is for experiments and tests, often in a temporary directory.
         command.env("SYNOD_ALLOW_TMPFS", "1");
         add_lifeline_and_log(command, &self.log)
     }

@@ -83,7 +83,7 @@ impl TxnCommand {
             None => eprintln!("{held_words}; nothing was changed"),
         }
 
-        // With any other exit code, a script would conclude from the empty output that no key exists.
+        // With any other exit code, the empty output would tell a script that no key exists.
         if lacks_reads {
             eprintln!(
                 "the transaction ran, but the results of its reads are unavailable: they exceed the 8 \
