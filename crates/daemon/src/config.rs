@@ -293,7 +293,8 @@ pub fn tuning_overrides(
     Ok((overrides, unknown))
 }
 
-/// The tuning keys that the environment sets, and the unknown `SYNOD_*` variables.
+/// The tuning keys that the environment sets, and the unknown `SYNOD_*` variables. An empty variable
+/// counts as unset.
 fn overrides_of(
     known: &BTreeSet<String>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -303,7 +304,7 @@ fn overrides_of(
         let name = name.to_string_lossy();
         let Some(rest) = name.strip_prefix("SYNOD_") else { continue };
         let key = rest.to_ascii_lowercase();
-        if known.contains(name.as_ref()) || OTHER_VARIABLES.contains(&name.as_ref()) {
+        if value.is_empty() || known.contains(name.as_ref()) || OTHER_VARIABLES.contains(&name.as_ref()) {
             continue;
         }
         let upper = !rest.contains(|letter: char| letter.is_ascii_lowercase());

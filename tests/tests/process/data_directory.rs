@@ -95,7 +95,7 @@ fn an_invalid_scrub_variable_fails_the_check_of_the_configuration() {
     let daemons = Daemons::prepare("scrub-variables", (1, 1, 1), "");
     let file = daemons.file.to_str().unwrap();
     for flags in [&["--cluster", file][..], &["--like-etcd"]] {
-        for (value, is_valid) in [("1h", false), ("3600", true)] {
+        for (value, is_valid) in [("1h", false), ("3600", true), ("", true)] {
             let mut server = command("synod-server");
             server.args(flags).args(["--check-config", "--data-dir"]).arg(daemons.folder.join("data"));
             let output = server.env("SYNOD_SCRUB_INTERVAL_S", value).output().unwrap();
