@@ -58,9 +58,10 @@ for unit in gateway server backup; do
 done
 cp deploy/systemd/backup.timer "$tree/lib/systemd/system/synod-backup.timer"
 cp deploy/systemd/sysusers.conf "$tree/lib/sysusers.d/synod.conf"
-cp -r LICENSE-* deploy/{docs,*.toml,metrics,kubernetes,compose,helm} "$tree/share/synod"
+cp -r LICENSE-* CHANGELOG.md deploy/{docs,*.toml,metrics,kubernetes,compose,helm} "$tree/share/synod"
 # A release has no source code, so links to it become plain text.
 sed -i -E 's|\[([^]]*)\]\(\.\./\.\./crates/[^)]*\)|\1|g' "$tree"/share/synod/docs/*.md
+sed -i 's|](deploy/docs/|](docs/|g' "$tree/share/synod/CHANGELOG.md"
 linked=(--target "$host" "${programs[@]/#/--package=}")
 wasm=$target/wasm32-unknown-unknown/page/synod_view.wasm
 if [ -f "$wasm" ]; then
