@@ -32,10 +32,11 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == journal::SUBCOMMAND) {
         return journal::main(std::env::args_os());
     }
-    synod_daemon::main(RoleKind::Acceptor, |flags: &Flags| flags.daemon.clone(), run)
+    let arguments =
+        |flags: &Flags| Arguments { directory: Some(flags.data_dir.clone()), ..flags.daemon.clone() };
+    synod_daemon::main(RoleKind::Acceptor, arguments, run)
 }
 
 fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
-    synod_daemon::refuse_tmpfs(&flags.data_dir, &flags.data_dir)?;
     setup.clone().run_service(synod_acceptor::daemon::open(setup, &flags.data_dir)?)
 }

@@ -32,6 +32,9 @@ pub struct Arguments {
     /// Run as an observer with this id: a learner that the cluster file need not have.
     #[arg(skip)]
     pub observer: Option<u16>,
+    /// The data directory, if the role has one.
+    #[arg(skip)]
+    pub directory: Option<PathBuf>,
     /// Address to listen on, instead of the one in the cluster file (behind NAT, or in a container:
     /// 0.0.0.0:7101)
     #[arg(long, env = "SYNOD_LISTEN", value_name = "ADDRESS")]
@@ -59,6 +62,9 @@ pub(crate) struct ExtraArguments {
     /// proxy; * allows all
     #[arg(long, env = "SYNOD_HOST_WHITELIST", value_name = "NAMES", value_delimiter = ',')]
     pub(crate) host_whitelist: Vec<String>,
+    /// Validate the flags, the cluster file and the certificates, and exit
+    #[arg(long)]
+    pub(crate) check_config: bool,
 }
 
 /// The format of log lines.

@@ -24,6 +24,7 @@ use tracing::{error, info, warn};
 
 use crate::config::{Arguments, ExtraArguments, Loaded, LogFormat, RoleKind};
 use crate::data_dir::open::open_data_dir;
+use crate::data_dir::tmpfs::refuse_tmpfs;
 use crate::data_dir::{DataDir, corrupt_small_files};
 use crate::event_loop::EventLoop;
 use crate::failure::Failure;
@@ -109,6 +110,10 @@ fn start(
 ) -> Result<(), Failure> {
     let (Loaded { mut cluster, node, listen, unknown }, settings) =
         arguments.load_with_settings(kind, known, std::env::vars_os())?;
+    if let Some(directory) = &arguments.directory {
+        refuse_tmpfs(directory, directory)?;
+    }
+
     let _check = arguments.register_check(kind, known);
     let filter = logging::filter(&arguments.log)?;
     logging::start(node.to_string(), arguments.log_format, filter);
@@ -116,6 +121,11 @@ fn start(
     fit_connections_to_fd_limit(&mut cluster, 1);
     fit_to_memory(&mut cluster, &settings);
     warn_of_settings(&cluster, &settings, &unknown);
+    if extra.check_config {
+        info!("the configuration is valid");
+        return Ok(());
+    }
+
     synod_console::request_log::SlowLog::configure(&settings);
     let setup =
         Setup { lifeline: arguments.lifeline, extra, ..Setup::embedded(node, cluster, settings, listen) };

@@ -50,11 +50,10 @@ fn main() -> ExitCode {
 
 impl Flags {
     fn arguments(&self) -> Arguments {
-        Arguments { observer: self.observer, ..self.daemon.clone() }
+        Arguments { observer: self.observer, directory: Some(self.data_dir.clone()), ..self.daemon.clone() }
     }
 }
 
 fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
-    synod_daemon::refuse_tmpfs(&flags.data_dir, &flags.data_dir)?;
     setup.clone().run_service(open(setup, &flags.data_dir, flags.engine)?)
 }

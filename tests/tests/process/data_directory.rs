@@ -77,6 +77,7 @@ fn a_directory_in_memory_is_refused_unless_it_was_asked_for() {
         ("synod-server --data-dir", &memory),
         ("synod-server --learner-dir", &memory),
         (check, &memory),
+        ("synod-acceptor --check-config --data-dir", &memory),
     ] {
         let (code, log) = run(line, directory, "0");
         assert_eq!(code, Some(2), "{line}: {log}");
@@ -88,6 +89,10 @@ fn a_directory_in_memory_is_refused_unless_it_was_asked_for() {
         let (code, log) = run(check, directory, allowed);
         assert!(code == Some(0) && !log.contains("SYNOD_ALLOW_TMPFS"), "{directory:?}: {log}");
     }
+
+    let unused = daemons.folder.join("unused");
+    let (code, log) = run("synod-learner --check-config --data-dir", &unused, "");
+    assert!(code == Some(0) && log.contains("the configuration is valid") && !unused.exists(), "{log}");
 }
 
 #[test]
