@@ -71,7 +71,6 @@ impl Call {
     }
 
     /// Waits for the call's gRPC status code. It must have no unread response.
-    #[allow(dead_code, reason = "only the tests in virtual time need it")]
     pub(crate) async fn code(mut self) -> String {
         let headers = match self.body {
             Some(mut body) => body.trailers().await.unwrap().unwrap(),

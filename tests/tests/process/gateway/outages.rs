@@ -28,7 +28,7 @@ async fn writes_whose_clients_give_up_count_as_failed() {
         let mut call = connection.call("/etcdserverpb.KV/Put", &headers).await;
         call.send(&PutRequest { key: "k".into(), ..Default::default() });
         call.finish();
-        timeout(Duration::from_secs(2), call.next::<PutResponse>()).await.unwrap_err();
+        assert_eq!(call.code().await, "4", "the status isn't DEADLINE_EXCEEDED");
     }
     let expired = r#"grpc_server_handled_total{grpc_code="DeadlineExceeded",grpc_method="Put""#;
     let counted = async |_: &Daemons| {
