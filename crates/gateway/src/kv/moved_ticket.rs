@@ -21,7 +21,17 @@ use crate::error::EtcdError;
 
 /// Returns each put that may move a ticket to another lease, with the creation revision that the
 /// transaction expects of its key. That is how etcd's client libraries write a Proclaim.
-pub(super) fn suspects(txn: &TxnRequest) -> impl Iterator<Item = (&PutRequest, i64)> {
+pub(super) fn suspects(txn: &TxnRequest) -> Vec<(&PutRequest, i64)> {
+    let mut found = Vec::from_iter(guarded_moves(txn));
+    for operation in txn.success.iter().chain(&txn.failure) {
+        if let Some(Request::RequestTxn(inner)) = &operation.request {
+            found.extend(suspects(inner));
+        }
+    }
+    found
+}
+
+fn guarded_moves(txn: &TxnRequest) -> impl Iterator<Item = (&PutRequest, i64)> {
     txn.success.iter().filter_map(|operation| {
         let Some(Request::RequestPut(put)) = &operation.request else { return None };
         let created = txn.compare.iter().find_map(|guard| match guard.target_union {
@@ -76,14 +86,15 @@ impl CallContext {
         }
         Err(EtcdError::Other(Status::failed_precondition(format!(
             "election: the leader key must keep its lease {:x}, or the election would have two leaders: \
-             use that lease, or resign and campaign again",
+             use that lease, or resign and campaign again. If the key belongs to no election, compare its \
+             mod_revision instead of its create_revision",
             etcd_lease_id(before.lease)
         ))))
     }
 
     /// Fails if one of the transaction's [`suspects`] would remove a ticket from its queue.
     pub(super) async fn check_moved_tickets(&self, txn: &TxnRequest) -> Result<(), EtcdError> {
-        for (put, created) in Vec::from_iter(suspects(txn)) {
+        for (put, created) in suspects(txn) {
             if let Some(before) = self.record_created_at(&put.key, created).await? {
                 self.check_stays_queued(&put.key, &before, parse_lease_id(put.lease)).await?;
             }

@@ -128,7 +128,7 @@ impl CallContext {
         {
             return Ok(response);
         }
-        if moved_ticket::suspects(&request).next().is_some() {
+        if !moved_ticket::suspects(&request).is_empty() {
             Box::pin(self.check_moved_tickets(&request)).await?;
         }
 

@@ -181,7 +181,7 @@ fn a_resumed_election_keeps_its_leader_or_is_refused() {
         let resumed = grant(&gateway, 0, 3_600).await.unwrap();
 
         // This is the transaction of a Proclaim in etcd's client library.
-        let proclaim = async |key: &Bytes, created: i64, lease: i64| {
+        let transaction = |key: &Bytes, created: i64, lease: i64| {
             let guard = api::Compare {
                 key: key.clone(),
                 target: api::compare::CompareTarget::Create.into(),
@@ -190,7 +190,10 @@ fn a_resumed_election_keeps_its_leader_or_is_refused() {
             };
             let put = api::PutRequest { key: key.clone(), lease, ..Default::default() };
             let success = vec![api::RequestOp { request: Some(api::request_op::Request::RequestPut(put)) }];
-            let txn = api::TxnRequest { compare: vec![guard], success, failure: Vec::new() };
+            api::TxnRequest { compare: vec![guard], success, failure: Vec::new() }
+        };
+        let proclaim = async |key: &Bytes, created: i64, lease: i64| {
+            let txn = transaction(key, created, lease);
             let response = gateway.unary::<_, api::TxnResponse>("/etcdserverpb.KV/Txn", txn).await;
             response.ok().map(|response| response.succeeded)
         };
@@ -210,6 +213,14 @@ fn a_resumed_election_keeps_its_leader_or_is_refused() {
             }
             site.operator.delete(key).await.unwrap();
         }
+
+        // A nested transaction is checked too.
+        let key = acquire(&gateway, Line::Election, "e", 7).await.unwrap();
+        let inner = transaction(&key, tickets(&site.operator, "e").await[0] as i64, resumed);
+        let success = vec![api::RequestOp { request: Some(api::request_op::Request::RequestTxn(inner)) }];
+        let outer = api::TxnRequest { success, ..Default::default() };
+        gateway.unary::<_, ()>("/etcdserverpb.KV/Txn", outer).await.unwrap_err();
+        site.operator.delete(key).await.unwrap();
 
         // An ordinary key may have a number as its name.
         let created = site.operator.put("e/7", "data").await.unwrap().value.0 as i64 + 1;
