@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Refusal};
 use synod_console::println;
+use synod_link::{CA_FILE, GATEWAY};
 use synod_protocol::Cluster;
-use synod_protocol::cluster::Protection;
+use synod_protocol::cluster::{OpenPort, Protection};
 use tonic::Code;
 
 use super::{destination, source};
@@ -33,11 +34,10 @@ pub(super) async fn reason_for_login(source: &EtcdClient, cluster: &Cluster) -> 
         return Ok(Some("etcd accepts logins"));
     };
 
-    let has_tls = cluster.gateway_tls.is_some() || matches!(cluster.protection, Protection::Tls(_));
     match source::status(&error) {
         Some((_, text)) if text.contains("authentication is not enabled") => {
-            let reason = "etcd is read with a client certificate, and Synod's gateways don't use TLS";
-            Ok((source.has_certificate() && !has_tls).then_some(reason))
+            let reason = "etcd is read with a client certificate, and Synod admits clients without one";
+            Ok((source.has_certificate() && !requires_certificates(cluster)).then_some(reason))
         }
         Some((Code::InvalidArgument, _)) => Ok(Some("etcd has authentication enabled")),
         Some((Code::Unimplemented | Code::PermissionDenied | Code::Unauthenticated, _)) => {
@@ -45,6 +45,18 @@ pub(super) async fn reason_for_login(source: &EtcdClient, cluster: &Cluster) -> 
         }
         _ => Err(error).context("cannot find out whether etcd has authentication enabled"),
     }
+}
+
+/// Whether the members' ports and the gateways require a client certificate, as far as this host's
+/// files show.
+fn requires_certificates(cluster: &Cluster) -> bool {
+    let gateways_do = match &cluster.gateway_tls {
+        Some(directory) => {
+            directory.join(CA_FILE).exists() || !directory.join(format!("{GATEWAY}.pem")).exists()
+        }
+        None => matches!(cluster.protection, Protection::Tls(_)),
+    };
+    gateways_do && !OpenPort::exists_in(cluster)
 }
 
 /// Checks that Synod doesn't serve keys without credentials for which etcd requires them.
@@ -121,7 +133,7 @@ impl AccessCheck {
             && let Some(reason) = reason_for_login(source, self.client.cluster()).await?
         {
             bail!(
-                "{reason}, but authentication is disabled in Synod, so everybody who can reach a gateway can \
+                "{reason}, but authentication is disabled in Synod, so everybody who can reach Synod can \
                  read the keys there\n{STEPS}"
             );
         }
@@ -142,5 +154,22 @@ pub(super) async fn report_missing_users(client: &Client, source: &EtcdClient) {
             "Synod lacks {missing} of etcd's users. Create them and their roles with `synod user` and `synod \
              role` before clients move"
         );
+    }
+}
+
+#[test]
+fn every_port_must_require_a_certificate() {
+    let members = synod_protocol::cluster::tables((1, 1, 1), |_| "127.0.0.1:1".into());
+    let plain = Cluster::parse(&format!("name = 'test'\n{members}"), &[]).unwrap();
+    let mut encrypted = plain.clone();
+    encrypted.protection = Protection::Tls("keys".into());
+    assert_eq!([&plain, &encrypted].map(requires_certificates), [false, true]);
+
+    let directory = tempfile::tempdir().unwrap();
+    let mut clusters = [plain, encrypted];
+    clusters.iter_mut().for_each(|cluster| cluster.gateway_tls = Some(directory.path().into()));
+    for (file, expected) in [("gateway.pem", [false, false]), (CA_FILE, [false, true])] {
+        std::fs::write(directory.path().join(file), "").unwrap();
+        assert_eq!(clusters.each_ref().map(requires_certificates), expected, "with {file}");
     }
 }
