@@ -34,8 +34,9 @@ pub(super) struct LogOutputs {
 fn open(path: &Path) -> io::Result<File> {
     let file = File::options().append(true).create(true).mode(0o600).open(path)?;
 
-    // A device or a link, such as /dev/stdout, isn't this member's to change.
-    if path.symlink_metadata().is_ok_and(|it| it.is_file() && it.mode() & 0o007 != 0) {
+    // A device, or the file behind /dev/stdout, isn't this member's to change.
+    let is_stream = path.starts_with("/dev") || path.starts_with("/proc");
+    if !is_stream && file.metadata().is_ok_and(|it| it.is_file() && it.mode() & 0o007 != 0) {
         // This fails if the file belongs to another user, who has then chosen its mode.
         let _ = file.set_permissions(Permissions::from_mode(0o600));
     }

@@ -458,13 +458,14 @@ fn log_files_are_private_unless_they_are_shared_with_a_group() {
     use std::os::unix::fs::PermissionsExt;
 
     let Some(scene) = Scene::new("flags-private-logs", &[]) else { return };
-    for (file, mode) in [("public", 0o644), ("shared", 0o640)] {
+    for (file, mode) in [("public", 0o644), ("shared", 0o640), ("linked", 0o644)] {
         scene.write(file, "");
         fs::set_permissions(scene.folder.join(file), fs::Permissions::from_mode(mode)).unwrap();
     }
-    scene.start("--log-outputs stderr,new,public,shared").terminate();
+    std::os::unix::fs::symlink("linked", scene.folder.join("link")).unwrap();
+    scene.start("--log-outputs stderr,new,public,shared,link").terminate();
     let mode = |file| scene.folder.join(file).metadata().unwrap().permissions().mode() & 0o777;
-    assert_eq!(["new", "public", "shared"].map(mode), [0o600, 0o600, 0o640]);
+    assert_eq!(["new", "public", "shared", "linked"].map(mode), [0o600, 0o600, 0o640, 0o600]);
 }
 
 #[test]
