@@ -150,7 +150,8 @@ async fn a7_a_login_counts_at_every_gateway_and_shows_nowhere() {
 async fn a7_the_name_of_a_removed_user_gets_certificates_only_with_a_flag() {
     let mut daemons = Daemons::prepare("user-name", (1, 1, 1), "[settings]\ninitial_cluster_version = 6");
     daemons.encrypt();
-    daemons.bring_up().await;
+    daemons.start_all();
+    operate(&daemons, &["admin", "form"], "").await;
     with_a_user(&daemons).await;
     let keys = daemons.folder.join("keys");
     operate(&daemons, &["admin", "certificates", keys.to_str().unwrap(), "--user", "app"], "").await;

@@ -63,6 +63,7 @@ fn a7_watches_renewals_and_unfinished_requests_end_with_their_token() {
                 End::AddedAgain => {
                     callers.change(RightsChange::RemoveUser { user: user.into() }).await;
                     callers.add_user(user).await;
+                    callers.change(RightsChange::ReuseName { user: user.into() }).await;
                     callers.change(RightsChange::Give { user: user.into(), role: user.into() }).await;
                 }
                 End::LoginsOffAndOn => {
