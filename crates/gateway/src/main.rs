@@ -177,7 +177,7 @@ async fn run(flags: Flags) -> Result<()> {
     }
     check_gateway_credentials(&cluster)?;
     if flags.check_config {
-        tracing::info!("the configuration is valid");
+        eprintln!("the configuration is valid");
         return Ok(());
     }
 
