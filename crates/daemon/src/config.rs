@@ -17,7 +17,6 @@ use synod_protocol::cluster::{Override, Settings};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 
-use crate::data_dir::tmpfs::ALLOW_TMPFS_VARIABLE;
 use crate::startup_check::{NextStart, StartupCheck};
 
 /// Flags that every daemon takes.
@@ -275,6 +274,9 @@ impl Arguments {
 #[doc(hidden)]
 pub const GATEWAY_THREADS_VARIABLE: &str = "SYNOD_GATEWAY_THREADS";
 
+/// The environment variable that allows a data directory on any tmpfs.
+pub(crate) const ALLOW_TMPFS_VARIABLE: &str = "SYNOD_ALLOW_TMPFS";
+
 /// The environment variables that are neither flags nor tuning keys, and are read where they apply.
 const OTHER_VARIABLES: [&str; 5] = [
     GATEWAY_THREADS_VARIABLE,
@@ -299,8 +301,8 @@ pub fn tuning_overrides(
     Ok((overrides, unknown))
 }
 
-/// The tuning keys that the environment sets, and the unknown `SYNOD_*` variables. An empty variable
-/// counts as unset.
+/// The tuning keys that the environment sets, and the unknown `SYNOD_*` variables. An empty
+/// variable counts as unset.
 fn overrides_of(
     known: &BTreeSet<String>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,

@@ -110,7 +110,7 @@ fn default_address(gateways: &[String]) -> &str {
         .map_or(DEFAULT_ADDRESS, String::as_str)
 }
 
-/// Prints a message of `import` or `compare`, which have no log.
+/// Prints a message of `import`, `compare` or `--check-config`, whatever the log level is.
 fn tell_operator(line: &str) {
     eprintln!("{line}");
 }
@@ -177,7 +177,7 @@ async fn run(flags: Flags) -> Result<()> {
     }
     check_gateway_credentials(&cluster)?;
     if flags.check_config {
-        eprintln!("the configuration is valid");
+        tell_operator("the configuration is valid");
         return Ok(());
     }
 

@@ -47,7 +47,8 @@ impl Drop for Running {
     }
 }
 
-/// The tickets of a wait queue: the lease of each, and its creation revision in etcd's API, in order.
+/// The tickets of a wait queue: the lease of each, and its creation revision in etcd's API, in
+/// order.
 async fn tickets(client: &Client, line: &str) -> Vec<(LeaseId, u64)> {
     let mut list = client.list(KeyRange::prefix(format!("{line}/")));
     let mut tickets = Vec::new();

@@ -10,10 +10,9 @@ use std::path::Path;
 
 use rustix::fs::statfs;
 
+use crate::config::ALLOW_TMPFS_VARIABLE;
 use crate::failure::Failure;
 
-/// The environment variable that allows a data directory on any tmpfs.
-pub(crate) const ALLOW_TMPFS_VARIABLE: &str = "SYNOD_ALLOW_TMPFS";
 /// Linux's magic numbers of tmpfs and ramfs.
 const MEMORY_FILESYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 

@@ -62,7 +62,8 @@ pub(super) fn disk_share(capacity: Capacity) -> u64 {
 
 impl<D: Disk + Clone> HistoryFiles<D> {
     /// Writes the pending pages, and removes old segments. `now_s` is the time in seconds since
-    /// 1970. A failed call should be retried later, except after a [`DiskFailure`](super::DiskFailure).
+    /// 1970. A failed call should be retried later, except after a
+    /// [`DiskFailure`](super::DiskFailure).
     pub fn write(&self, now_s: u64) -> Result<()> {
         let ((next, packer), mut disk) = (&mut *lock(&self.next), self.disk.clone());
         let capacity = disk.capacity();

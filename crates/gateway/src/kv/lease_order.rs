@@ -24,7 +24,8 @@ pub(super) fn needs_reads(txn: &TxnRequest) -> bool {
 }
 
 impl CallContext {
-    /// Returns the transaction with a constant in place of each such comparison, and adds the guards.
+    /// Returns the transaction with a constant in place of each such comparison, and adds the
+    /// guards.
     pub(super) async fn resolve_lease_order(
         &self,
         txn: &TxnRequest,

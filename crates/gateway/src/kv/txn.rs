@@ -212,8 +212,8 @@ impl CallContext {
             if !is_guarded {
                 return Ok(TxnResponse { header, succeeded, responses });
             }
-            // If a guard fails, because something that was read in advance may have changed, there is
-            // no response. The loop then retries.
+            // If a guard fails, because something that was read in advance may have changed, there
+            // is no response. The loop then retries.
             if let Some(ResponseOp { response: Some(Response::ResponseTxn(inner)) }) = responses.pop() {
                 return Ok(TxnResponse { header, ..inner });
             }

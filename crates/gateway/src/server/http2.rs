@@ -3,8 +3,9 @@
 //!
 //! h2 is used directly because hyper's server exposes neither h2's limit on unread frames nor
 //! manual flow control. The [inbox](super::inbox), which buffers a request's unread body, needs
-//! both. Each RPC has its own task, which is cancelled if the client resets the stream, its deadline
-//! passes, or the connection ends. The connection limits are documented in `deploy/docs/etcd.md`.
+//! both. Each RPC has its own task, which is cancelled if the client resets the stream, its
+//! deadline passes, or the connection ends. The connection limits are documented in
+//! `deploy/docs/etcd.md`.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -149,8 +150,8 @@ impl RequestKind {
 }
 
 /// The deadline in the `grpc-timeout` header of a gRPC request. A client cancels its request at the
-/// deadline too, but that may not arrive if the client is paused or its link stalls. A request for a
-/// lock would then succeed for a client that has given up.
+/// deadline too, but that may not arrive if the client is paused or its link stalls. A request for
+/// a lock would then succeed for a client that has given up.
 struct Deadline(Option<Pin<Box<Sleep>>>);
 
 impl Deadline {

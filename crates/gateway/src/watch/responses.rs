@@ -1,9 +1,9 @@
 //! Converts a watch's events into `WatchResponse` messages, and splits them at the same points as
 //! etcd does. Unlike etcd, it also splits a huge response if the client hasn't asked for fragments.
 //!
-//! Clients resume a watch after the revision in the last header. So a header names no revision whose
-//! events are still to come (D18). Only the fragments that a client has asked for share one header,
-//! because that client reassembles them.
+//! Clients resume a watch after the revision in the last header. So a header names no revision
+//! whose events are still to come (D18). Only the fragments that a client has asked for share one
+//! header, because that client reassembles them.
 
 use bytes::Bytes;
 use prost::Message;
@@ -60,7 +60,8 @@ pub(super) fn cut_responses(
     responses
 }
 
-/// Returns `empty` with the header for a response after which events of `revision` are still unsent.
+/// Returns `empty` with the header for a response after which events of `revision` are still
+/// unsent.
 fn before(revision: i64, empty: &WatchResponse) -> WatchResponse {
     let header = empty.header.map(|header| ResponseHeader { revision: revision - 1, ..header });
     WatchResponse { header, ..empty.clone() }
@@ -151,8 +152,8 @@ pub(super) fn encoded_events(Changes { events, encoded }: &Changes, with_previou
 /// Appends one response to `responses`, split if it is too large.
 ///
 /// A client that hasn't asked for fragments (`wants_fragments` is false) may take each fragment for
-/// a whole response. Go's client reassembles them anyway, but keeps the header of the first. Both get
-/// whole responses that end between two revisions, unless one revision alone is too large.
+/// a whole response. Go's client reassembles them anyway, but keeps the header of the first. Both
+/// get whole responses that end between two revisions, unless one revision alone is too large.
 fn push_fragments(
     events: Vec<api::Event>,
     wants_fragments: bool,

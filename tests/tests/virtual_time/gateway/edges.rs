@@ -117,7 +117,8 @@ fn lease_ids_compare_as_signed_numbers() {
                     }]);
                     let expected = leases.iter().all(|lease| lease.cmp(&operand) == order);
 
-                    // The first transaction is evaluated by reads, and the second goes through the log.
+                    // The first transaction is evaluated by reads, and the second goes through the
+                    // log.
                     let read = json!([{"request_range": {"key": "a", "serializable": true}}]);
                     let outer = gateway.ask("kv/txn", json!({"compare": compare, "success": read})).await;
                     assert_eq!(outer["succeeded"] == true, expected, "{compare}: {outer}");
