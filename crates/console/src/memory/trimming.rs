@@ -37,12 +37,19 @@ struct Trim {
     duration: Duration,
     /// The memory that was still in use afterwards.
     used_bytes: u64,
+    /// Whether memory was scarce, or much was released. The process may have been in the middle of
+    /// freeing more, so another trim follows, even if memory is no longer scarce.
+    needs_repeat: bool,
 }
 
 /// The memory that the process can still take before trimming begins, at three quarters of the
 /// limit. The gateway's first refusals come later, at four fifths.
 fn headroom_bytes(usage: Usage) -> u64 {
     (usage.limit_bytes / 4 * 3).saturating_sub(usage.used_bytes)
+}
+
+fn is_scarce(usage: Usage) -> bool {
+    headroom_bytes(usage) == 0
 }
 
 pub(super) fn hasten() {
@@ -55,7 +62,7 @@ fn is_due(usage: Usage, latest: Option<&Trim>, is_awaited: bool) -> bool {
         let factor = if has_grown || is_awaited { GROWING_PAUSE_FACTOR } else { STEADY_PAUSE_FACTOR };
         trim.ended_at.elapsed() >= (trim.duration * factor).min(MAX_PAUSE)
     };
-    headroom_bytes(usage) == 0 && latest.is_none_or(has_paused)
+    (is_scarce(usage) || latest.is_some_and(|trim| trim.needs_repeat)) && latest.is_none_or(has_paused)
 }
 
 /// Measures the process, and trims its allocator whenever that is due. Never returns.
@@ -76,7 +83,14 @@ pub(super) async fn run(mut gauge: MemoryGauge) {
             // This fails only while the runtime shuts down.
             let _ = tokio::task::spawn_blocking(trim).await;
             let used_bytes = gauge.usage().used_bytes;
-            latest = Some(Trim { ended_at: Instant::now(), duration: began_at.elapsed(), used_bytes });
+            let needs_repeat =
+                is_scarce(usage) || usage.used_bytes.saturating_sub(used_bytes) >= usage.limit_bytes / 128;
+            latest = Some(Trim {
+                ended_at: Instant::now(),
+                duration: began_at.elapsed(),
+                used_bytes,
+                needs_repeat,
+            });
         }
 
         let interval = Duration::from_millis(headroom_bytes(usage) / GROWTH_BYTES_PER_MS);
@@ -100,7 +114,12 @@ mod tests {
         assert!(!is_due(usage(740), None, true) && is_due(usage(760), None, false));
         assert!(!is_due(Usage { limit_bytes: u64::MAX, used_bytes: 1 << 40 }, None, false));
 
-        let trim = Trim { ended_at: Instant::now(), duration: Duration::from_millis(10), used_bytes: 800 };
+        let trim = Trim {
+            ended_at: Instant::now(),
+            duration: Duration::from_millis(10),
+            used_bytes: 800,
+            needs_repeat: false,
+        };
         let due = || [700, 810, 850].map(|used_bytes| is_due(usage(used_bytes), Some(&trim), false));
         assert_eq!(due(), [false, false, false]);
         sleep(Duration::from_millis(100)).await;
@@ -108,8 +127,9 @@ mod tests {
         assert!(is_due(usage(810), Some(&trim), true), "a waiting watch doesn't hasten the trim");
         sleep(Duration::from_secs(2)).await;
         assert_eq!(due(), [false, true, true]);
+        assert!(is_due(usage(700), Some(&Trim { needs_repeat: true, ..trim }), false));
 
-        let slow = Trim { ended_at: Instant::now(), duration: Duration::from_secs(60), used_bytes: 800 };
+        let slow = Trim { ended_at: Instant::now(), duration: Duration::from_secs(60), ..trim };
         sleep(MAX_PAUSE).await;
         assert!(is_due(usage(800), Some(&slow), false));
     }
