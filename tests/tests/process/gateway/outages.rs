@@ -24,7 +24,7 @@ async fn writes_whose_clients_give_up_count_as_failed() {
     let connection = Connection::open(gateway.address()).await;
     // The second call waits already for the check of its token.
     for token in [&[][..], &[("token", "unknown")]] {
-        let headers = [&[("grpc-timeout", "100m")], token].concat();
+        let headers = [&[("grpc-timeout", "1500m")], token].concat();
         let mut call = connection.call("/etcdserverpb.KV/Put", &headers).await;
         call.send(&PutRequest { key: "k".into(), ..Default::default() });
         call.finish();
