@@ -2,11 +2,10 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use futures::stream;
 use serde_json::json;
-use synod_gateway::api::etcdserverpb::{PutRequest, PutResponse, WatchRequest, WatchResponse};
+use synod_gateway::api::etcdserverpb::{PutRequest, WatchRequest, WatchResponse};
 use synod_gateway::api::grpc::health::v1::HealthCheckResponse;
 use synod_gateway::etcd_client::EtcdClient;
 use synod_protocol::{AcceptorId, LearnerId, ProposerId};
