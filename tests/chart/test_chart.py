@@ -435,6 +435,11 @@ class ChartTest(unittest.TestCase):
             for claim in one(objects, "StatefulSet")["spec"]["volumeClaimTemplates"][0], one(objects, "PersistentVolumeClaim"):
                 self.assertEqual(claim["spec"].get("storageClassName"), expected)
 
+    def test_a_rollout_waits_for_dns_caches_through_the_readiness_probe(self) -> None:
+        objects = render(CHART, values=BASE)
+        self.assertNotIn("minReadySeconds", one(objects, "StatefulSet")["spec"])
+        self.assertEqual(server(objects)["readinessProbe"]["initialDelaySeconds"], 30)
+
 
 if __name__ == "__main__":
     unittest.main()

@@ -82,7 +82,13 @@ spec:
       startupProbe: {httpGet: {path: /livez, port: 7101}, periodSeconds: 2, failureThreshold: 900}
       livenessProbe: {httpGet: {path: /livez, port: 7101}, timeoutSeconds: 60}
       # The volumes have one size, so they fill together. Clients must still reach a pod to delete keys.
-      readinessProbe: {httpGet: {path: "/readyz?strict&exclude=full_disk", port: 7101}, periodSeconds: 5, timeoutSeconds: 5}
+      readinessProbe:
+        httpGet: {path: "/readyz?strict&exclude=full_disk", port: 7101}
+        # DNS may cache a replaced pod's old address for this long. Until then, not every peer can reach the new pod.
+        # minReadySeconds can't replace this: with Parallel, Kubernetes ignores it or deletes all pods at once.
+        initialDelaySeconds: 30
+        periodSeconds: 5
+        timeoutSeconds: 5
       resources: {{ toJson .Values.resources }}
       volumeMounts:
         - {name: cluster, mountPath: /etc/synod}

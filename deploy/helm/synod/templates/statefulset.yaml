@@ -21,8 +21,6 @@ spec:
   # Server-side apply can later remove only the fields that it has set, so the default partition is spelled out.
   updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   {{- end }}
-  # DNS may cache a replaced pod's old address for this long. Until then, not every peer can reach the new pod.
-  minReadySeconds: 30
   selector:
     matchLabels: {{- include "synod.selector" . | nindent 6 }}
   template: {{- toYaml $pod | nindent 4 }}
