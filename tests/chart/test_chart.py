@@ -440,6 +440,18 @@ class ChartTest(unittest.TestCase):
         self.assertNotIn("minReadySeconds", one(objects, "StatefulSet")["spec"])
         self.assertEqual(server(objects)["readinessProbe"]["initialDelaySeconds"], 30)
 
+    def test_a_restore_skips_revisions_only_as_the_values_say(self) -> None:
+        for bump, flags in (None, []), (0, ["--bump-revision", "0"]), (2 * 10**12, ["--bump-revision", "2000000000000"]):
+            restore = {"claim": "old"} if bump is None else {"claim": "old", "bumpRevision": bump}
+            job = one(render(CHART, values={**BASE, "restore": restore}), "Job")
+            self.assertEqual(job["spec"]["template"]["spec"]["containers"][0]["args"], ["restore", *flags, "/backups/latest.backup"])
+
+    def test_a_release_that_the_released_chart_restored_can_keep_its_values(self) -> None:
+        values = {**BASE, "restore": {"claim": "old"}}
+        live = as_running(render(self.released(), values=values), "synod")
+        self.assertNotIn("Job", [it["kind"] for it in self.upgrade(live, values)])
+        self.assertRaisesRegex(Refused, "running cluster", self.upgrade, live, {**BASE, "restore": {"claim": "other"}})
+
 
 if __name__ == "__main__":
     unittest.main()

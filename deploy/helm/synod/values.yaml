@@ -128,6 +128,5 @@ restore:
   file: latest.backup
   # Instead of running a Job, wait for `kubectl exec -i POD -- synod restore -`.
   piped: false
-  # Revisions to skip, so that clients of the old cluster never see one twice.
-  # If the cluster has been restored since this backup was made, use the number in the log of that restore.
-  bumpRevision: 2000000000000
+  # Passed as --bump-revision, if it is set. Without it, a restore reuses no revision. 0 keeps the backup's numbering.
+  bumpRevision:

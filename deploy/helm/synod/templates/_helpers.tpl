@@ -53,8 +53,13 @@ earlier chart, so every template must work without the values that later charts 
 {{- else if .Values.restore.piped -}}
 pipe
 {{- else if .Values.restore.claim -}}
-{{ .Values.restore.claim }}/{{ .Values.restore.file }}+{{ int64 .Values.restore.bumpRevision }}
+{{ .Values.restore.claim }}/{{ .Values.restore.file }}
 {{- end -}}
+{{- end }}
+
+{{/* The arguments of `synod` for a restore, up to the file's name. */}}
+{{- define "synod.restoreCommand" -}}
+restore{{ if not (kindIs "invalid" .Values.restore.bumpRevision) }} --bump-revision {{ int64 .Values.restore.bumpRevision }}{{ end }}
 {{- end }}
 
 {{- define "synod.withoutRestore" -}}

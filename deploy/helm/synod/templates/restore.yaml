@@ -2,7 +2,8 @@
 {{- if $source }}
 {{- $name := include "synod.name" . }}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $restored := dig "metadata" "annotations" "synod/restored-from" "" $running }}
+{{- /* The charts up to 0.1.6 appended the bump to this annotation. */}}
+{{- $restored := regexReplaceAll "[+][0-9]+$" (dig "metadata" "annotations" "synod/restored-from" "" $running) "" }}
 {{- $serves := dig "status" "readyReplicas" 0 $running }}
 {{- $without := include "synod.withoutRestore" . }}
 
@@ -32,8 +33,7 @@
 {{- end }}
 
 {{- if and .Values.restore.claim (not $serves) }}
-{{- $skipped := .Values.restore.bumpRevision | int64 | toString }}
-{{- $args := list "restore" "--bump-revision" $skipped (print "/backups/" .Values.restore.file) }}
+{{- $args := append (include "synod.restoreCommand" . | splitList " ") (print "/backups/" .Values.restore.file) }}
 {{- $pod := include "synod.jobPod" (dict "root" . "claim" .Values.restore.claim "readOnly" true "args" $args) }}
 apiVersion: batch/v1
 kind: Job
