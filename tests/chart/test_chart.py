@@ -40,6 +40,11 @@ def allowances(objects: list[Object]) -> list[str]:
     return [it["name"] for it in server(objects)["env"] if it["name"].startswith("SYNOD_ALLOW_")]
 
 
+def mounts(container: Object) -> dict[str, bool]:
+    """Whether each of a container's mount points is read-only."""
+    return {it["mountPath"]: it.get("readOnly", False) for it in container["volumeMounts"]}
+
+
 def secret(name: str, *files: str) -> Object:
     return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": dict.fromkeys(files, "eA==")}
 
@@ -143,6 +148,10 @@ class ChartTest(unittest.TestCase):
             ({"serviceMonitor": {"enabled": True}}, "no client certificate"),
             ({"prometheusRule": {"enabled": True}}, "needs the ServiceMonitor"),
             ({"restore": {"piped": True, "claim": "x"}}, "only one source"),
+            ({"restore": {"claim": "x", "download": {"image": "x"}}}, "only one source"),
+            ({"restore": {"download": {"args": ["x"]}}}, "image"),
+            ({"backup": {"enabled": True, "ephemeral": True}}, "would discard"),
+            ({"backup": {"enabled": True, "ephemeral": True, "existingClaim": "x", "upload": {"image": "x"}}}, "uses no claim"),
         ]
         for values, reason in cases:
             with self.subTest(values), self.assertRaisesRegex(Refused, reason):
@@ -451,6 +460,46 @@ class ChartTest(unittest.TestCase):
         live = as_running(render(self.released(), values=values), "synod")
         self.assertNotIn("Job", [it["kind"] for it in self.upgrade(live, values)])
         self.assertRaisesRegex(Refused, "running cluster", self.upgrade, live, {**BASE, "restore": {"claim": "other"}})
+
+    def test_an_upload_follows_the_backup_and_its_failure_fails_the_job(self) -> None:
+        volume, mount = {"name": "ca", "secret": {"secretName": "ca"}}, {"name": "ca", "mountPath": "/ca"}
+        upload = {"image": "copy:1", "args": ["up"], "volumes": [volume], "volumeMounts": [mount]}
+        objects = render(CHART, values={**BASE, "backup": {"enabled": True, "upload": upload}})
+        job = one(objects, "CronJob")["spec"]["jobTemplate"]["spec"]
+        spec = job["template"]["spec"]
+        (first,), (second,) = spec["initContainers"], spec["containers"]
+
+        self.assertEqual((first["args"][0], second["image"], second["args"]), ("backup", "copy:1", ["up"]))
+        self.assertEqual(second["securityContext"], first["securityContext"])
+        self.assertEqual((mounts(first)["/backups"], mounts(second)), (False, {"/tmp": False, "/backups": True, "/ca": False}))
+        self.assertIn(volume, spec["volumes"])
+        self.assertNotIn("volumes", second)
+        rule = {"action": "FailJob", "onExitCodes": {"containerName": second["name"], "operator": "NotIn", "values": [0]}}
+        self.assertEqual(job["podFailurePolicy"]["rules"], [rule])
+        self.assertNotIn("copy:1", json.dumps(one(objects, "Job")), "a new, empty cluster must not upload at once")
+
+    def test_an_ephemeral_backup_needs_no_claim(self) -> None:
+        objects = render(CHART, values={**BASE, "backup": {"enabled": True, "ephemeral": True, "upload": {"image": "copy:1"}}})
+        self.assertFalse({"PersistentVolumeClaim", "Job"} & {it["kind"] for it in objects})
+        self.assertIn({"name": "backups", "emptyDir": {}}, one(objects, "CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"]["volumes"])
+
+    def test_a_download_precedes_the_restore_until_the_hint_switches_it_off(self) -> None:
+        download = {"image": "copy:1", "env": [{"name": "A", "value": "b"}], "securityContext": {"readOnlyRootFilesystem": False}}
+        values = {**BASE, "restore": {"file": "older.backup", "download": download}}
+        objects = render(CHART, values=values)
+        spec = one(objects, "Job")["spec"]["template"]["spec"]
+        (first,), (second,) = spec["initContainers"], spec["containers"]
+
+        self.assertEqual(first["env"], [{"name": "BACKUP_FILE", "value": "older.backup"}, *download["env"]])
+        self.assertEqual(first["securityContext"], download["securityContext"])
+        self.assertEqual((mounts(first), mounts(second)["/backups"]), ({"/tmp": False, "/backups": False}, True))
+        self.assertEqual(second["args"], ["restore", "/backups/older.backup"])
+        self.assertIn({"name": "backups", "emptyDir": {}}, spec["volumes"])
+        self.assertNotIn("--new-cluster", server(objects)["command"])
+
+        plain = render(CHART, values=BASE)
+        self.assertRaisesRegex(Refused, "add --set restore.download.image=\n", self.upgrade, as_running(plain, "synod"), values)
+        self.assertEqual(render(CHART, "--set", "restore.download.image=", values=values), plain)
 
 
 if __name__ == "__main__":

@@ -120,12 +120,20 @@ backup:
   storage:
     className: ""
     size: 20Gi
+  # A container that runs after each backup, and reads it in /backups. Write it in Kubernetes' own format, without a name.
+  # Its fields replace the chart's securityContext and resources. `volumes` adds volumes to the pod. An empty image disables it.
+  upload: {}
+  # Uses no claim. The backup is then in an emptyDir, and only the upload keeps it.
+  ephemeral: false
 
 # Starts a new release from a backup. Its pods serve no client until the restore has finished.
 restore:
   # A Job restores this file from this claim.
   claim: ""
   file: latest.backup
+  # Instead of using a claim, run this container first. It has the format of backup.upload, and must write
+  # /backups/$(BACKUP_FILE). That variable has the value of `file`.
+  download: {}
   # Instead of running a Job, wait for `kubectl exec -i POD -- synod restore -`.
   piped: false
   # Passed as --bump-revision, if it is set. Without it, a restore reuses no revision. 0 keeps the backup's numbering.

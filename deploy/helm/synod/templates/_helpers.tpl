@@ -48,8 +48,11 @@ earlier chart, so every template must work without the values that later charts 
 
 {{/* Identifies the restore that the values ask for. It is empty if they ask for none. */}}
 {{- define "synod.restoredFrom" -}}
-{{- if and .Values.restore.piped .Values.restore.claim -}}
-{{- fail (printf "restore.piped and restore.claim are both set, but a restore has only one source\nhint: add %srestore.claim= or %[1]srestore.piped=false" (include "synod.set" .)) -}}
+{{- $download := (.Values.restore.download).image -}}
+{{- if list .Values.restore.piped .Values.restore.claim $download | compact | rest -}}
+{{- fail (printf "several of restore.claim, restore.download and restore.piped are set, but a restore has only one source\nhint: add %srestore.claim=, %[1]srestore.download.image= or %[1]srestore.piped=false" (include "synod.set" .)) -}}
+{{- else if $download -}}
+download:{{ .Values.restore.file }}
 {{- else if .Values.restore.piped -}}
 pipe
 {{- else if .Values.restore.claim -}}
@@ -63,7 +66,7 @@ restore{{ if not (kindIs "invalid" .Values.restore.bumpRevision) }} --bump-revis
 {{- end }}
 
 {{- define "synod.withoutRestore" -}}
-{{ include "synod.set" . }}{{ if .Values.restore.piped }}restore.piped=false{{ else }}restore.claim={{ end }}
+{{ include "synod.set" . }}{{ if .Values.restore.piped }}restore.piped=false{{ else if .Values.restore.claim }}restore.claim={{ else }}restore.download.image={{ end }}
 {{- end }}
 
 {{/* The specification of a claim, from a `storage` value. `live` is the existing claim or claim template, if any. */}}
@@ -124,8 +127,30 @@ securityContext:
   readOnlyRootFilesystem: true
 {{- end }}
 
-{{/* The pod of a Job that runs `synod` with `args`. If there is a `claim`, it is at /backups. */}}
+{{/* The resources of a Job's container. */}}
+{{- define "synod.jobResources" -}}
+requests: {cpu: 100m, memory: 128Mi}
+limits: {{ dig "limits" dict (.Values.resources | default dict) | toJson }}
+{{- end }}
+
+{{/* The user's `container` in a Job, with the chart's `name` and `env`. It gets /backups, but not the cluster's certificates. */}}
+{{- define "synod.userContainer" -}}
+{{- $container := pick (include "synod.container" .root | fromYaml) "securityContext" "terminationMessagePolicy" -}}
+{{- $_ := set $container "resources" (include "synod.jobResources" .root | fromYaml) -}}
+{{- range $field, $value := omit .container "volumes" }}{{ $_ := set $container $field $value }}{{ end -}}
+
+{{- $mounts := list (dict "name" "tmp" "mountPath" "/tmp") (dict "name" "backups" "mountPath" "/backups" "readOnly" .readOnly) -}}
+{{- $_ := set $container "volumeMounts" (concat $mounts (.container.volumeMounts | default list)) -}}
+{{- with concat .env (.container.env | default list) }}{{ $_ := set $container "env" . }}{{ end -}}
+{{- set $container "name" .name | toJson -}}
+{{- end }}
+
+{{/*
+The pod of a Job that runs `synod` with `args`, after the user's `download` container or before their `upload` container.
+/backups is the `claim`, or else an emptyDir that the two containers share.
+*/}}
 {{- define "synod.jobPod" -}}
+{{- $user := .download | default .upload -}}
 metadata:
   labels: {{ merge (include "synod.labels" .root | fromYaml) (.root.Values.podLabels | default dict) | toJson }}
   {{- with .root.Values.podAnnotations }}
@@ -137,20 +162,27 @@ spec:
   affinity: {nodeAffinity: {{ toJson . }}}
   {{- end }}
   restartPolicy: Never
-  containers:
+  {{- with .download }}
+  {{- $env := list (dict "name" "BACKUP_FILE" "value" $.root.Values.restore.file) }}
+  initContainers:
+    - {{ include "synod.userContainer" (dict "root" $.root "container" . "name" "download" "env" $env "readOnly" false) }}
+  {{- end }}
+  {{ if .upload }}initContainers{{ else }}containers{{ end }}:
     - name: synod
       {{- include "synod.container" .root | nindent 6 }}
       command: [synod, --cluster, /etc/synod/cluster.toml, --deadline-ms, 2m]
       args: {{ toJson .args }}
-      resources:
-        requests: {cpu: 100m, memory: 128Mi}
-        limits: {{ dig "limits" dict (.root.Values.resources | default dict) | toJson }}
+      resources: {{- include "synod.jobResources" .root | nindent 8 }}
       volumeMounts:
         - {name: cluster, mountPath: /etc/synod}
         - {name: tmp, mountPath: /tmp}
-        {{- if .claim }}
+        {{- if or .claim $user }}
         - {name: backups, mountPath: /backups, readOnly: {{ .readOnly }}}
         {{- end }}
+  {{- with .upload }}
+  containers:
+    - {{ include "synod.userContainer" (dict "root" $.root "container" . "name" "upload" "env" list "readOnly" true) }}
+  {{- end }}
   volumes:
     - name: cluster
       projected:
@@ -163,7 +195,12 @@ spec:
               items: [{key: ca.pem, path: ca.pem}, {key: client.pem, path: client.pem}]
               {{- end }}
     - {name: tmp, emptyDir: {}}
-    {{- with .claim }}
-    - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
+    {{- if .claim }}
+    - {name: backups, persistentVolumeClaim: {claimName: {{ quote .claim }}}}
+    {{- else if $user }}
+    - {name: backups, emptyDir: {}}
+    {{- end }}
+    {{- range ($user | default dict).volumes }}
+    - {{ toJson . }}
     {{- end }}
 {{- end }}

@@ -32,9 +32,10 @@
 {{- end }}
 {{- end }}
 
-{{- if and .Values.restore.claim (not $serves) }}
+{{- if not (or .Values.restore.piped $serves) }}
+{{- $download := and (.Values.restore.download).image .Values.restore.download }}
 {{- $args := append (include "synod.restoreCommand" . | splitList " ") (print "/backups/" .Values.restore.file) }}
-{{- $pod := include "synod.jobPod" (dict "root" . "claim" .Values.restore.claim "readOnly" true "args" $args) }}
+{{- $pod := include "synod.jobPod" (dict "root" . "claim" .Values.restore.claim "download" $download "readOnly" true "args" $args) }}
 apiVersion: batch/v1
 kind: Job
 metadata:

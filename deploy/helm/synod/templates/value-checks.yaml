@@ -49,6 +49,13 @@ Under a parent, refuse only a key that differs from one of ours by case, separat
 {{- if and ($tls.certManager).issuerRef (or $tls.existingSecret (not $tls.certManager.enabled)) }}
 {{- fail (printf "tls.certManager.issuerRef would have no effect, because the chart requests no certificate\nhint: add %stls.certManager.enabled=true, and leave tls.existingSecret empty" $set) }}
 {{- end }}
+{{- $backup := .Values.backup }}
+{{- if and $backup.enabled $backup.ephemeral (not ($backup.upload).image) }}
+{{- fail (printf "backup.ephemeral would discard every backup, because backup.upload has no image\nhint: set backup.upload, or add %sbackup.ephemeral=false" $set) }}
+{{- end }}
+{{- if and $backup.ephemeral $backup.existingClaim }}
+{{- fail (printf "backup.existingClaim would have no effect, because backup.ephemeral uses no claim\nhint: add %sbackup.existingClaim= or %[1]sbackup.ephemeral=false" $set) }}
+{{- end }}
 {{- if and (.Values.prometheusRule).enabled (not .Values.serviceMonitor.enabled) }}
 {{- fail (printf "prometheusRule.enabled needs the ServiceMonitor, because the rules select its job\nhint: add %sserviceMonitor.enabled=true" $set) }}
 {{- end }}
