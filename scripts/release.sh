@@ -53,7 +53,7 @@ pack -C "$out/tables" -czf "$out/$name-debug.tar.gz" "$name"
 for role in acceptor proposer learner; do
     cat deploy/systemd/{role@.service,hardened.conf} >"$tree/lib/systemd/system/synod-$role@.service"
 done
-for unit in gateway server backup; do
+for unit in gateway server backup archive; do
     cat deploy/systemd/{$unit.service,hardened.conf} >"$tree/lib/systemd/system/synod-$unit.service"
 done
 cp deploy/systemd/backup.timer "$tree/lib/systemd/system/synod-backup.timer"

@@ -17,14 +17,14 @@ END
     printf '[Service]\nEnvironment=SYNOD_ID=1 SYNOD_GATEWAY=none\n' | guest systemctl edit --stdin synod-server
     local synod='synod --cluster /etc/synod/cluster.toml --deadline-ms 1m'
     guest "$synod admin certificates /etc/synod/keys; chown -R synod /etc/synod/keys"
-    guest systemctl enable --now synod-{server,acceptor@2,acceptor@3,proposer@2,learner@2,gateway,backup.timer}
+    guest systemctl enable --now synod-{server,acceptor@2,acceptor@3,proposer@2,learner@2,gateway,archive,backup.timer}
     guest "$synod admin form; $synod put greeting hello; $synod status --check --wait 5m"
 
     step "a killed process returns"
     guest "systemctl kill -s KILL synod-server; $synod status --check --wait 5m"
     prints 1 guest systemctl show --value -p NRestarts synod-server
 
-    step "the cluster and the timer survive a reboot"
+    step "the cluster, the archiver and the timer survive a reboot"
     guest 'touch /run/first-boot; systemd-run --on-active=1 --timer-property=AccuracySec=1 systemctl reboot'
     eventually guest test ! -e /run/first-boot
     guest "$synod status --check --wait 5m"
@@ -32,6 +32,8 @@ END
         etcdctl --endpoints https://127.0.0.1:2379 --cacert ca.pem --cert client.pem --key client.pem get greeting --print-value-only'
     guest 'systemctl is-active synod-backup.timer; systemctl start synod-backup'
     prints hello guest synod get --backup /var/lib/synod-backups/latest.backup greeting
+    guest "$synod put rebooted yes"
+    eventually prints yes guest synod get --backup /var/lib/synod-archive rebooted
 }
 
 # The guest can't pull Rust's image, and would compile for many hours. In this stand-in, cargo copies the release's programs.

@@ -198,7 +198,7 @@ async fn a_log_that_works_again_reports_its_gap() {
 
 #[test]
 fn units_give_up_only_after_codes_2_and_3() {
-    for unit in ["role@", "gateway"] {
+    for unit in ["role@", "gateway", "archive"] {
         let path = format!("{}/../deploy/systemd/{unit}.service", env!("CARGO_MANIFEST_DIR"));
         let text = std::fs::read_to_string(path).unwrap();
         let (unit, service) = text.split_once("[Service]").unwrap();
