@@ -122,8 +122,10 @@ impl Examiner {
         self.certificates.begin(now, network);
     }
 
-    pub(crate) fn on_introduction(&mut self, now: Duration, caller: &Introduction) {
-        if caller.has_quorum && caller.lists_receiver {
+    pub(crate) fn on_introduction(&mut self, now: Duration, from: Option<NodeId>, caller: &Introduction) {
+        // An acceptor that dials can't tell whether its cluster has a quorum.
+        let has_quorum = caller.has_quorum && !matches!(from, Some(NodeId::Acceptor(_)));
+        if has_quorum && caller.lists_receiver {
             self.claim = caller.cluster.map(|cluster| (cluster, now));
         }
     }

@@ -402,7 +402,7 @@ where
                     self.slow_requests.on_greeted(now, connection, from, &greeting, other.protocol());
                     if let Some(introduction) = other.introduction() {
                         self.process.network.on_introduction(connection, introduction);
-                        self.examiner.on_introduction(now, introduction);
+                        self.examiner.on_introduction(now, greeting.from(), introduction);
                     }
                     self.transport.on_greeted(connection, from, greeting, other)
                 }

@@ -364,7 +364,9 @@ impl<S: Storage> Role for Learner<S> {
     /// S12: a state may only continue in its own cluster.
     fn on_cluster(&mut self, cluster: ClusterId, effects: &mut Out) {
         let adopted = Members { cluster: Some(cluster), rosters: self.state.rosters.clone() };
-        if let Some(why) = self.state.cluster.and_then(|ours| adopted.supersedes(ours)) {
+        if let Some(why) =
+            self.state.cluster.and_then(|ours| adopted.supersedes(ours, &self.state.rosters.now))
+        {
             return effects.halt_for(HaltCause::Displaced.because(why));
         }
         match self.state.cluster {

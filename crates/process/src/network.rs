@@ -6,6 +6,7 @@
 //! |---|---|
 //! | Who are the members, and at which addresses? | `membership.rs` |
 //! | Which cluster does this process mean, and which others has it met? | `neighbours.rs` |
+//! | Has another cluster replaced it? | `successor.rs` |
 //! | Has a quorum confirmed that cluster, and which disks were rolled back? | `adoption.rs` |
 //! | Which of its own handshakes wait for a reply? | `handshakes.rs` |
 //! | Which inbound connections wait for a callback? | `callback.rs` |
@@ -24,7 +25,9 @@ mod dialer;
 mod handshakes;
 mod membership;
 mod neighbours;
+mod notification;
 mod peers;
+mod successor;
 mod sync_times;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -34,10 +37,10 @@ use std::time::Duration;
 use synod_protocol::advice::Deployment;
 use synod_protocol::random::Random;
 use synod_protocol::role::ProtocolViolation;
-use synod_protocol::transport::handshake::{Greeting, Members, NodeIdentity, SocketAddr};
+use synod_protocol::transport::handshake::{Greeting, Members, NodeIdentity};
 use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::{
-    ClientId, Cluster, ClusterId, ClusterVersion, Control, DiskPositions, Halt, HaltCause, NodeId, Placement,
+    Cluster, ClusterId, ClusterVersion, Control, DiskPositions, Halt, HaltCause, NodeId, Placement,
     PlacementEdits, Profile, Relation, Roster, Rosters, relation,
 };
 use tracing::{debug, info, trace, warn};
@@ -52,37 +55,10 @@ use dialer::{Dial, HEAD_START, HELLO_ROUND_TRIPS};
 use handshakes::{Handshakes, Purpose, Reply, failure_reason};
 use membership::Membership;
 use neighbours::Neighbours;
+pub(crate) use notification::Notification;
 use peers::Peers;
+use successor::Successor;
 use sync_times::SyncTimes;
-
-/// Something that the role must learn of.
-#[derive(Debug)]
-pub(crate) enum Notification {
-    /// This cluster was adopted.
-    Cluster(ClusterId),
-    /// The cluster version has risen.
-    ClusterVersion(ClusterVersion),
-    /// Another process has sent its rosters.
-    Rosters(Rosters),
-    /// The connection with a peer is up (`true`), or has ended.
-    Link(NodeId, bool),
-    /// A transfer to or from a peer has made progress (`true`), or has ended.
-    Transfer(NodeId, bool),
-    /// A client has connected from this address.
-    Caller(ClientId, SocketAddr),
-    /// Sites or priorities have changed.
-    Placement(Placement),
-    /// Round trips or syncs have changed.
-    Timeouts(Timeouts),
-    /// The process must end, for this reason.
-    Halt(Halt),
-}
-
-impl Notification {
-    fn displaced(fact: String) -> Notification {
-        Notification::Halt(HaltCause::Displaced.because(fact))
-    }
-}
 
 /// The connections of one process, and its rules for them.
 #[derive(Debug)]
@@ -99,6 +75,7 @@ pub struct Network {
     durable_identity: NodeIdentity,
     adoption: Adoption,
     neighbours: Neighbours,
+    successor: Option<Successor>,
     membership: Membership,
     peers: Peers,
     sync_times: SyncTimes,
@@ -143,6 +120,7 @@ impl Network {
             complaints: ErrorCounters::default(),
             calls_without_disk: RateLimitedCounter::default(),
             neighbours: Neighbours::new(node, &file),
+            successor: None,
             membership: Membership::new(&file, now),
             idle_delay: Duration::from_millis(file.tuning.seal_ms),
             file,
@@ -257,6 +235,7 @@ impl Network {
             self.dial_due_peers(now, positions);
             self.send_callbacks(now);
             self.discover_members(now);
+            self.check_successor(now);
         }
     }
 
@@ -531,7 +510,6 @@ impl Network {
         if let Some(own) = self.identity().cluster {
             let is_ours = reported.cluster == Some(own);
             self.notifications.extend(is_ours.then(|| Notification::Rosters(reported.rosters.clone())));
-            self.notifications.extend(reported.supersedes(own).map(Notification::displaced));
             self.wake_by(now);
             return is_ours;
         }
@@ -678,13 +656,17 @@ impl Network {
         };
 
         let own = self.own_cluster();
-        let met = own
-            .zip(Profile::of(&reported))
-            .map(|(own, other)| relation(&Profile::new(own), &other, self.is_current_address(&address)));
+        let met = own.zip(Profile::of(&reported)).map(|(own, other)| {
+            let own = Profile { rosters: self.membership.rosters().in_force(), ..Profile::new(own) };
+            relation(&own, &other, self.is_current_address(&address))
+        });
         match met {
-            Some(Relation::Successor) => self
-                .notifications
-                .extend(own.and_then(|own| reported.supersedes(own)).map(Notification::displaced)),
+            Some(Relation::Successor) if self.successor.is_some() => {}
+            Some(Relation::Successor) => {
+                let fact = own.and_then(|own| reported.supersedes(own, &self.membership.rosters().now));
+                self.successor = fact.map(|fact| Successor::new(now, address.clone(), fact));
+                self.wake_by(now);
+            }
             Some(Relation::Twin | Relation::Stranger) if self.identity().cluster.is_some() => {}
             _ if reported.rosters.now.is_known() && !self.defers_removal(now, to, &reported) => {
                 self.learn_members(now, &reported);
@@ -693,6 +675,20 @@ impl Network {
         }
 
         self.on_members_fetched(now, to, address, Ok(took));
+    }
+
+    fn check_successor(&mut self, now: Duration) {
+        let Some(found) = self.successor.take().filter(|it| self.is_current_address(it.address())) else {
+            return;
+        };
+
+        // An acceptor isn't connected to the other acceptors.
+        let has_quorum = !matches!(self.node, NodeId::Acceptor(_)) && !self.is_isolated();
+        if let Some(halt) = found.halt(now, has_quorum && self.membership.rosters().now.is_known()) {
+            return self.notifications.push_back(Notification::Halt(halt));
+        }
+        self.successor = Some(found);
+        self.wake_by(now + successor::POLL_INTERVAL);
     }
 
     /// Whether `reported` would end this acceptor too early (M10). Proposers and learners forget a

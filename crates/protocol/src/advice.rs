@@ -19,7 +19,7 @@ pub const LIKE_ETCD: &str = "like-etcd";
 pub const ROUTINE_WAIT: Duration = Duration::from_secs(10);
 
 const FORM: &str =
-    "a new cluster must first be formed with `synod admin form`, unless its servers form it automatically";
+    "a new cluster must first be formed with `synod admin form`, or from a backup with `synod restore`";
 
 /// The text of [`Remedy::NewDisk`] for separate daemons. It must be a constant, because the public
 /// API exports it as `NEW_DISK_ADVICE`.
@@ -53,7 +53,11 @@ impl Deployment {
 
     /// Completes the message "the acceptors wait for ...", about a cluster that isn't formed yet.
     pub fn founder(self) -> &'static str {
-        if self == Deployment::LikeEtcd { "all members to answer" } else { "`synod admin form`" }
+        if self == Deployment::LikeEtcd {
+            "all members to answer"
+        } else {
+            "`synod admin form` or `synod restore`"
+        }
     }
 
     /// The commands that admit a new disk for this acceptor.

@@ -6,7 +6,7 @@
 //! except for that cluster's recorded successor.
 //!
 //! As in etcd, the data records its cluster's ID. Unlike in etcd, clients keep working across a
-//! disaster recovery, although it creates a cluster with a new ID. So [`relation`] distinguishes
+//! restore or recovery, although it creates a cluster with a new ID. So [`relation`] distinguishes
 //! such a successor from an unrelated cluster, and the [`policy`] determines which cluster each
 //! kind of process uses.
 
@@ -215,6 +215,11 @@ impl Profile {
 
     /// Whether the cluster records that it was created by a disaster recovery.
     pub fn is_recovered(&self) -> bool {
+        if let Some(succession) = self.rosters.now.succession() {
+            return succession.is_recovery;
+        }
+
+        // Before 0.2.0, only a recovery recorded its predecessors.
         self.lineage.is_some_and(|lineage| lineage.is_recovery)
             || !self.rosters.now.predecessors().is_empty()
             || self.sources().iter().any(|old| self.succeeds(&Profile::new(*old)))
@@ -243,7 +248,7 @@ impl Profile {
     }
 
     fn succeeds(&self, old: &Profile) -> bool {
-        self.members().supersedes(old.id).is_some()
+        self.members().supersedes(old.id, &old.rosters.now).is_some()
     }
 }
 
@@ -261,8 +266,8 @@ impl fmt::Display for Profile {
 pub enum Relation {
     /// The two clusters are the same.
     Same,
-    /// The other cluster was recovered from the process's cluster, and has taken its place. The old
-    /// members stop, and clients move to the successor.
+    /// A restore or recovery has put the other cluster in the place of the process's cluster. The
+    /// old members stop, and clients move to the successor.
     Successor,
     /// The other cluster is empty and has the same name. It was formed automatically by a member
     /// that had lost its data, and must stop.

@@ -101,6 +101,7 @@ pub use membership::placement::{Location, Placement, PlacementEdits, Site};
 #[doc(hidden)]
 pub use membership::predecessors::Predecessors;
 pub use membership::roster::{Roster, Rosters, Voter};
+pub use membership::succession::Succession;
 #[doc(hidden)]
 pub use printable::{is_unprintable, printable};
 pub use quorum::QuorumSystem;

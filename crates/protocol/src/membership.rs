@@ -7,3 +7,4 @@ pub(crate) mod placement;
 pub(crate) mod predecessors;
 pub mod redundancy;
 pub mod roster;
+pub(crate) mod succession;

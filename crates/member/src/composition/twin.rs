@@ -140,7 +140,8 @@ impl Calls<'_> {
         loop {
             let (_, Some(introduction)) = self.next().await else { continue };
             let Some(own) = self.affiliation.own() else { continue };
-            let own = Profile { is_unattended: is_unattended(&own), ..own };
+            let is_restored = own.rosters.now.succession().is_some();
+            let own = Profile { is_unattended: is_unattended(&own) && !is_restored, ..own };
 
             let member = Caller::Member(&own, &introduction);
             let mut verdict = judge(member, &Sightings::default());

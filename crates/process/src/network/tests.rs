@@ -3,7 +3,7 @@
 
 use synod_protocol::transport::handshake::Hello;
 use synod_protocol::transport::handshake::{HandshakeRefusal, MAX_CALLBACK_DIALS};
-use synod_protocol::{AcceptorId, DiskId, LearnerId, ProposerId};
+use synod_protocol::{AcceptorId, ClientId, DiskId, LearnerId, ProposerId};
 
 use super::*;
 

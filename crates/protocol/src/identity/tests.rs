@@ -3,7 +3,7 @@
 use super::*;
 use crate::ids::{AcceptorId, ClientId, DiskId, LearnerId, ProposerId};
 use crate::transport::handshake::{Greeting, Hello};
-use crate::{Cluster, QuorumSystem, Roster, wire};
+use crate::{Cluster, QuorumSystem, Roster, Succession, wire};
 
 pub(super) fn hosts(digits: &str) -> BTreeSet<&str> {
     (0..digits.len()).map(|at| &digits[at..=at]).collect()
@@ -57,6 +57,35 @@ fn s13_only_a_cluster_at_a_current_address_is_more_than_a_stranger() {
             [expected, Relation::Stranger],
             "S13: {other}"
         );
+    }
+}
+
+#[test]
+fn s13_of_two_loads_with_a_common_source_only_the_older_is_superseded() {
+    let load = |id, sources: &[u128], time_ms, backup| {
+        let mut profile = cluster(id, "a", "123");
+        let mut roster = (*profile.rosters.now).clone();
+        let sources = Vec::from_iter(sources.iter().copied().map(ClusterId));
+        roster.set_sources(&sources, Some(Succession { time_ms, backup, is_recovery: false }));
+        roster.annotate(String::new(), []);
+        assert_eq!(roster.sources(), sources);
+        profile.rosters = Rosters::formed(roster);
+        profile
+    };
+    let stops = |old: &Profile, new: &Profile| relation(old, new, true) == Relation::Successor;
+
+    let old = load(2, &[8, 9], 100, Some(1));
+    for (new, expected) in [
+        (load(3, &[8], 101, Some(2)), true),
+        (load(3, &[9], 101, None), true),
+        (load(3, &[], 101, Some(1)), true),
+        (load(3, &[7], 101, Some(2)), false),
+        (load(3, &[8], 100, Some(1)), false),
+        // It was loaded from `old`, by a host whose clock is behind.
+        (load(23, &[2, 8], 99, Some(2)), true),
+    ] {
+        assert_eq!([stops(&old, &new), stops(&new, &old)], [expected, false], "S13: {:?}", new.rosters.now);
+        assert!(!new.is_recovered());
     }
 }
 

@@ -1,6 +1,6 @@
-//! A cluster's predecessors: the clusters that it has replaced through a chain of disaster
+//! A cluster's predecessors: the clusters that it has replaced through a chain of restores and
 //! recoveries. A member of any predecessor must stop when it contacts the new cluster, however many
-//! recoveries it has missed. Otherwise the old cluster could keep answering clients.
+//! of those it has missed. Otherwise the old cluster could keep answering clients.
 
 use std::fmt;
 

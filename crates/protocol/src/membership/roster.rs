@@ -18,6 +18,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::predecessors::Predecessors;
+use super::succession::Succession;
 use crate::codec;
 use crate::ids::{AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, NodeId, ProposerId};
 use crate::limits::Limits;
@@ -46,7 +47,7 @@ pub struct Roster {
 /// - The *annotation*: a text that changes atomically with the roster. It holds the member list for
 ///   the etcd API.
 /// - The *announced* acceptors, which are expected to join in a later reconfiguration.
-/// - The clusters from which this cluster was restored or recovered.
+/// - The clusters from which this cluster was restored or recovered, and when that happened.
 ///
 /// The metadata is stored in `addresses`, under client IDs. That keeps it compatible with every
 /// release, because all releases store and forward such entries, and never connect to them.
@@ -78,7 +79,7 @@ impl Roster {
         self.addresses.get(&Roster::ANCESTRY).map(|text| Predecessors::parse(text)).unwrap_or_default()
     }
 
-    /// Records the predecessors, if there are any. Call this only on a cluster's first roster.
+    /// Records the predecessors, if there are any.
     pub fn set_predecessors(&mut self, all: &Predecessors) {
         self.addresses.extend((!all.is_empty()).then(|| (Roster::ANCESTRY, all.to_string())));
     }
@@ -90,10 +91,32 @@ impl Roster {
         ids.filter_map(|id| u128::from_str_radix(id, 16).ok()).map(ClusterId).collect()
     }
 
-    /// Records the source clusters, if there are any. Call this only on a cluster's first roster.
-    pub fn set_sources(&mut self, all: &[ClusterId]) {
-        let text = Vec::from_iter(all.iter().map(ClusterId::to_string)).join(" ");
-        self.addresses.extend((!all.is_empty()).then_some((Roster::SOURCES, text)));
+    /// When and how this cluster took the place of its source. `None` if it began empty, or was
+    /// loaded by an import, from the output of `etcdutl`, or by a release before 0.2.0.
+    pub fn succession(&self) -> Option<Succession> {
+        self.addresses.get(&Roster::SOURCES)?.split(' ').find_map(Succession::parse)
+    }
+
+    /// Records the source clusters and the succession, if there are any. They share an entry,
+    /// because release 0.1.6 would drop a new entry when it changes the annotation.
+    pub fn set_sources(&mut self, all: &[ClusterId], succession: Option<Succession>) {
+        let words = all.iter().map(ClusterId::to_string).chain(succession.map(|it| it.to_string()));
+        let text = Vec::from_iter(words).join(" ");
+        self.addresses.extend((!text.is_empty()).then_some((Roster::SOURCES, text)));
+    }
+
+    /// Whether this roster names the cluster `old` as a predecessor.
+    pub(crate) fn follows(&self, old: ClusterId) -> bool {
+        self.disks.values().any(|disk| disk.succeeds(old)) || self.predecessors().contains(old)
+    }
+
+    /// Whether this cluster was loaded later than that of `other`, and the two have a common source.
+    pub(crate) fn is_later_load_than(&self, other: &Roster) -> bool {
+        let Some((own, others)) = self.succession().zip(other.succession()) else { return false };
+        let has_same_backup = own.backup.is_some() && own.backup == others.backup;
+        let has_common_source =
+            self.sources().iter().any(|source| other.sources().contains(source) || other.follows(*source));
+        own.time_ms > others.time_ms && (has_same_backup || has_common_source)
     }
 
     /// Whether this roster records any source clusters or predecessors.

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::advice::{self, Deployment, Remedy};
 use crate::halt::{Halt, HaltCause};
 use crate::ids::{ClusterId, DiskId, NodeId};
-use crate::membership::roster::{RosterVersion, Rosters};
+use crate::membership::roster::{Roster, RosterVersion, Rosters};
 
 /// Maximum dial attempts in one [`CallbackRequest`], so that the request fits into the small frames
 /// that are allowed during the handshake.
@@ -98,22 +98,24 @@ pub struct Members {
 }
 
 impl Members {
-    /// Checks whether a disaster recovery, such as `synod admin recover`, created this cluster from
-    /// `old`. If so, returns the message that explains why a member of `old` must stop.
-    pub fn supersedes(&self, old: ClusterId) -> Option<String> {
+    /// Checks whether a restore or a recovery has created this cluster in place of `old`, whose
+    /// roster is `old_roster`. If so, returns the message that explains why a member of `old` must
+    /// stop.
+    pub fn supersedes(&self, old: ClusterId, old_roster: &Roster) -> Option<String> {
         let new = self.cluster.filter(|new| *new != old)?;
         let roster = &self.rosters.now;
-        (roster.disks.values().any(|disk| disk.succeeds(old)) || roster.predecessors().contains(old)).then(
-            || {
-                format!(
-                    "S13: this process belongs to cluster {old}, which was replaced by cluster {new} through \
-                     `synod admin recover` or --force-new-cluster. Its data directory is unchanged. Keep that \
-                     directory out of service, because a quorum of old members would form a second cluster. To \
-                     join the new cluster, start this process with an empty data directory. If the recovery \
-                     was only a test, stop the new cluster, and restart the old members with their data"
-                )
-            },
-        )
+
+        // A wrong clock must not let a cluster stop its own descendant.
+        let is_later = roster.is_later_load_than(old_roster) && !old_roster.follows(new);
+        (roster.follows(old) || is_later).then(|| {
+            format!(
+                "S13: this process belongs to cluster {old}, which was replaced by cluster {new} through a \
+                 restore or a recovery. Its data directory is unchanged. Keep that directory out of service, \
+                 because a quorum of old members would form a second cluster. To join the new cluster, start \
+                 this process with an empty data directory. To undo the replacement, stop the new cluster, \
+                 and restart the old members with their data"
+            )
+        })
     }
 }
 

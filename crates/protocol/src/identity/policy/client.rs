@@ -240,7 +240,7 @@ impl ClientKnowledge {
         };
 
         // The best cluster has only a minority of the seeds. That is plausible after a membership
-        // change or a recovery, but suspicious otherwise.
+        // change or a recovery. After a restore it isn't, because the cluster may be a test copy.
         let is_unexplained = best.rosters.now.number == 1 && !best.is_recovered();
         let mut silent = self.seeds.client_facing_addresses();
         silent.retain(|seed| seen.is_silent(seed));
@@ -272,7 +272,7 @@ impl ClientKnowledge {
     ///
     /// A cluster doesn't record all of its ancestors, so the client can't always tell whether `own`
     /// was restored from `other`. The check therefore applies to every cluster, unless that cluster
-    /// was loaded from `own`, or a recovery has replaced it.
+    /// was loaded from `own`, or is its predecessor.
     fn may_be_abandoned(
         &self,
         own: &Profile,
@@ -280,13 +280,12 @@ impl ClientKnowledge {
         other: &Profile,
         seen: &Sightings,
     ) -> bool {
-        // A cluster that a recovery has replaced is exempt, because `may_replace` has its own rule
-        // for it.
+        // A predecessor is exempt, because `may_replace` has its own rule for it.
         let is_explained = other.is_loaded_from(own) || self.is_predecessor(own, other);
         !is_explained && !members.are_mostly(|address| seen.is_at(other, address))
     }
 
-    /// Whether a recovery replaced `other` with `own`, or with one of the client's former clusters.
+    /// Whether `other` is a predecessor of `own`, or of one of the client's former clusters.
     fn is_predecessor(&self, own: &Profile, other: &Profile) -> bool {
         self.former
             .iter()
@@ -311,10 +310,10 @@ impl ClientKnowledge {
 
         let answers_at_majority = members.are_mostly(|address| seen.is_at(other, address));
         if self.is_predecessor(own, other) {
-            // A recovery has replaced `other`, so it isn't enough that some of its members have
-            // returned. The client goes back only if the recovery was just a test, and an operator
-            // has restarted `other` where `own` was running. `other` must have the client's
-            // original name, and one of these must hold:
+            // `other` was replaced, so it isn't enough that some of its members have returned. The
+            // client goes back only if an operator has undone the replacement, and has restarted
+            // `other` where `own` was running. `other` must have the client's original name, and
+            // one of these must hold:
             // - `other` answers at a majority of the addresses of `own`.
             // - `own` has a different name. `other` has most of the seeds, and answers at some
             //   address of `own`.

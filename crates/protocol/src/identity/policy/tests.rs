@@ -135,7 +135,7 @@ fn profile(words: &[&str]) -> Profile {
     if words.contains(&"named") {
         roster.addresses.values_mut().for_each(|address| address.insert_str(0, "host"));
     }
-    roster.set_sources(&Vec::from_iter(numbers('<').map(|id| ClusterId(id.into()))));
+    roster.set_sources(&Vec::from_iter(numbers('<').map(|id| ClusterId(id.into()))), None);
     profile
 }
 

@@ -49,7 +49,7 @@ pub enum Ground {
     MostAddresses,
     /// The cluster has only a minority of the configured addresses, but no better cluster answers.
     FewAddresses,
-    /// The cluster was recovered from the process's current cluster.
+    /// The cluster is the successor of the process's current cluster.
     Successor,
     /// The cluster has taken over the addresses of the process's current cluster, which can't
     /// serve.
