@@ -38,6 +38,7 @@ use crate::source::{Source, describe_lag};
 use crate::waiter::Waiter;
 #[doc(hidden)]
 pub use etcd_members::etcd_members;
+pub use etcd_snapshot::Flaw;
 #[doc(hidden)]
 pub use gateway_facts::GatewayFacts;
 pub use reader::{ReadError, Reader, Verified, verify};

@@ -26,8 +26,8 @@ use synod_link::host;
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::{
-    AcceptorId, Ballot, Cluster, ClusterId, ClusterVersion, Control, DiskId, NodeId, Predecessors, Roster,
-    disk_for_load, is_for_load,
+    AcceptorId, Ballot, Cluster, ClusterId, ClusterVersion, Control, DiskId, NodeId, Predecessors, Revision,
+    Roster, Succession, disk_for_load, is_for_load,
 };
 
 pub use crate::membership::AcceptorList;
@@ -223,20 +223,7 @@ pub async fn form_with(
     timeout: Duration,
     report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
-    form_successor(cluster, settings, None, timeout, report).await
-}
-
-/// Like [`form_with`], for a successor of the cluster `old`. The members of `old` will stop when
-/// they contact the new cluster.
-pub async fn form_successor(
-    cluster: &Cluster,
-    settings: &Settings,
-    old: Option<ClusterId>,
-    timeout: Duration,
-    report: impl FnMut(AcceptorId, &str),
-) -> Result<Formed, FormError> {
-    let descent = Descent { replaces: old, ..Descent::default() };
-    form_on_disks(cluster, settings, |_, _| serving_disk(old), &descent, timeout, report).await
+    form_on_disks(cluster, settings, |_, _| serving_disk(None), &Descent::default(), timeout, report).await
 }
 
 /// The earlier clusters from which a new cluster descends. They are recorded in the new cluster's
@@ -252,15 +239,23 @@ pub struct Descent {
     /// The cluster whose backup is restored into the new cluster, followed by the cluster from
     /// which that one was itself restored.
     pub sources: Vec<ClusterId>,
+    /// The record by which older clusters with the same source stop too.
+    pub succession: Option<Succession>,
 }
 
 impl Descent {
-    fn record_in(&self, first: &mut Roster) {
+    pub(crate) fn record_in(&self, roster: &mut Roster) {
         let mut sources = Vec::from_iter(self.replaces.iter().chain(&self.sources).copied());
         sources.dedup();
 
-        first.set_sources(&sources);
-        first.set_predecessors(&self.predecessors);
+        // The IDs of the first disks name the replaced cluster too, but disks get replaced.
+        let mut predecessors = self.predecessors.clone();
+        if self.succession.is_some() {
+            sources.iter().rev().for_each(|old| predecessors.push(DiskId::succeeding(*old, 0)));
+        }
+
+        roster.set_sources(&sources, self.succession);
+        roster.set_predecessors(&predecessors);
     }
 }
 
@@ -284,14 +279,22 @@ fn load_disk(cluster: &Cluster, old: Option<ClusterId>, formation: u128, accepto
     disk_for_load(old, (formation as u32).wrapping_add(rank as u32), host::random())
 }
 
-/// Like [`form_successor`], for a cluster that serves nothing until a backup is restored into it.
+/// Like [`form_with`], for a cluster that is loaded up to `revision`, and serves nothing until then.
 pub(crate) async fn form_for_load(
     cluster: &Cluster,
     settings: &Settings,
     descent: &Descent,
+    revision: Revision,
     report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
-    let disk = |formation, acceptor| load_disk(cluster, descent.replaces, formation, acceptor);
+    let disk = |formation, acceptor| {
+        // Below cluster version 3, a cluster counts as loading until its revision is above 0. So a
+        // load that ends at revision 0, and has no keys, gets an ordinary cluster.
+        if revision == Revision::ZERO {
+            return serving_disk(descent.replaces);
+        }
+        load_disk(cluster, descent.replaces, formation, acceptor)
+    };
     form_on_disks(cluster, settings, disk, descent, STARTUP_TIMEOUT, report).await
 }
 

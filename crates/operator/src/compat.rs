@@ -92,11 +92,6 @@ pub(crate) mod explain_aliases {
     pub use crate::explain::slot_trace as journey;
 }
 
-pub(crate) mod restore_aliases {
-    pub use crate::restore::RestoreOptions as Wanted;
-    pub use crate::restore::restore_with as restore_as;
-}
-
 pub(crate) mod status_aliases {
     pub use crate::status::AcceptorTolerance as Acceptors;
     pub use crate::status::LaggingAcceptor as Behind;

@@ -26,6 +26,7 @@ pub use gateways::{current_gateways, gateway_address};
 pub use last_history::{LastHistory, wait_for_backfill};
 #[doc(hidden)]
 pub use lost_host::{HostError, HostReplacement};
+pub(crate) use reconfiguration::amend_roster;
 pub use reconfiguration::reconfigure;
 #[doc(hidden)]
 pub use self_replacement::{Confirmation, Obstacle};

@@ -1,22 +1,24 @@
-//! Restoring a backup into a new cluster, through its log. A recovery loads its result so too,
-//! and an import its first copy.
+//! Loads a backup into a new cluster, through its log. `synod restore`, `synod admin recover` and a
+//! starting member in etcd mode all describe their load in a [`Plan`], and call [`load`].
 //!
-//! The whole file is verified before anything is sent. Then the cluster is formed, if it isn't, and
-//! `lineage` finds out whether this restore begins, resumes or has ended. `pipeline` sends the
-//! leases and records. Users and roles come last.
+//! The whole file is verified before anything is sent. `revisions` chooses where the new cluster
+//! continues. `formation` forms the cluster, and records which clusters it replaces. `lineage`
+//! finds out whether this restore begins, resumes or has ended. `pipeline` sends the leases and
+//! records. Users and roles come last.
 //!
 //! If a restore is interrupted, run it again with the same file. The calls name the backup by its
 //! checksum, and the cluster refuses other backups, so that two are never mixed. Until the restore
 //! has ended, the cluster serves no client.
 
 mod absent;
-mod bump;
 mod first_copy;
 mod formation;
 mod lineage;
 mod misfits;
 mod pipeline;
+mod plan;
 mod retired_names;
+mod revisions;
 mod value_limit;
 
 use std::fs::File;
@@ -24,32 +26,23 @@ use std::io::Seek;
 
 use synod_client::{CallError, Client};
 use synod_link::host;
-use synod_protocol::cluster::{Limits, Settings};
 use synod_protocol::command::{AdminCommand, Refusal};
 use synod_protocol::rights::{Rights, RightsChange, Secret};
-use synod_protocol::{ClusterId, Lineage, Predecessors, Revision};
-use synod_store::history::Replay;
+use synod_protocol::{ClusterId, Lineage, Revision};
 
-use crate::backup::{ReadError, Reader, Verified};
-use crate::bootstrap::Descent;
+use crate::backup::{Flaw, ReadError, Reader, Verified};
 use crate::bootstrap::FormError;
-pub use crate::compat::restore_aliases::*;
+use crate::membership::ReconfigurationError;
 use crate::report::{Level, Report};
 use crate::waiter::STALL_TIMEOUT;
-#[doc(hidden)]
 pub use absent::absent_founders;
-#[doc(hidden)]
-pub use bump::later_bump_advice;
-#[doc(hidden)]
 pub use first_copy::FirstCopy;
-#[doc(hidden)]
-pub use formation::claimants;
-#[doc(hidden)]
-pub use lineage::RECOVERY_SKIP;
 pub(crate) use lineage::how_to_finish;
 use lineage::{Content, Start};
 use misfits::Misfits;
 use pipeline::Progress;
+use plan::Provenance;
+pub use plan::{Plan, Purpose};
 
 /// So many second hashes of passwords fit a command in every cluster.
 const PASSWORDS_PER_CALL: usize = 256;
@@ -63,6 +56,9 @@ pub enum RestoreError {
         /// The read error.
         error: ReadError,
     },
+    /// The file is known to be incomplete, and the operator hasn't accepted that.
+    #[error("{0}; nothing was changed\nhint: {better}, or add --allow-incomplete", better = .0.remedy())]
+    Incomplete(Flaw),
     /// The input can't be read twice.
     #[error(
         "cannot restore from a pipe, because the backup must be read twice ({0}); nothing was sent to the \
@@ -108,21 +104,25 @@ pub enum RestoreError {
     #[error(
         "the restore stopped, because no request was answered for {STALL_TIMEOUT:?}. The cluster serves no \
          clients until the restore is finished. Check `synod status`, then resume by running this command \
-         again with the same file"
+         again with the same files"
     )]
     NoAnswer(#[source] CallError),
-}
-
-/// Why a cluster wasn't loaded.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum LoadError {
-    /// The backup can't be used, or the cluster doesn't take it.
-    #[error(transparent)]
-    Restore(#[from] RestoreError),
     /// The cluster can't be formed.
     #[error(transparent)]
     Form(#[from] FormError),
+    /// A cluster that has a quorum lists one of the new cluster's addresses as a member.
+    #[error(
+        "cluster {0} is still running with a quorum, and has a member at one of these addresses; nothing was \
+         changed\n\
+         hint: to replace that cluster, stop all its members first. For a test restore, use other addresses"
+    )]
+    Claimed(ClusterId),
+    /// The roster of a cluster that was formed earlier can't be changed.
+    #[error(
+        "cannot record which cluster this one replaces\n\
+         hint: check `synod status`, then resume by running this command again with the same files"
+    )]
+    Unrecorded(#[source] Box<ReconfigurationError>),
     /// No acceptor is open, but these learners have the state of an earlier cluster.
     #[error(
         "an earlier cluster's data is still at {0}, and may be newer than the backup; nothing was changed\n\
@@ -149,32 +149,8 @@ pub enum LoadError {
     OtherLineage(Lineage),
 }
 
-/// The options of [`load`].
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct LoadOptions {
-    /// What is restored.
-    pub restore: RestoreOptions,
-    /// With the settings of the cluster file, a cluster that isn't formed yet is formed first.
-    pub settings: Option<Settings>,
-    /// Whether it is a recovery, as it always is with a backup that a recovery has saved.
-    pub is_recovery: bool,
-    /// The cluster that a recovery replaces, if the backup doesn't name it.
-    pub replaces: Option<ClusterId>,
-    /// The clusters that had led to that one.
-    #[doc(hidden)]
-    pub predecessors: Predecessors,
-    /// The same from a recovery's report, which count only for the backup with this checksum.
-    #[doc(hidden)]
-    pub reported_predecessors: Option<(u64, Predecessors)>,
-    /// Whether the file is the database that `etcdutl snapshot restore` has just made.
-    #[doc(hidden)]
-    pub has_empty_wal: bool,
-}
-
 /// The result of [`load`].
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Loaded {
     /// The backup, with the key count and the revision of the restored cluster.
     pub backup: Verified,
@@ -182,78 +158,29 @@ pub struct Loaded {
     pub was_finished: bool,
 }
 
-/// The options of a restore.
-#[derive(Clone, Debug, Default)]
-pub struct RestoreOptions {
-    /// The archived changes to apply on top of the backup.
-    pub replay: Option<Replay>,
-    /// Whether to leave out the leases, and the keys that have one.
-    pub without_leases: bool,
-    /// The number of revisions that the new cluster skips after the restored revision.
-    pub skipped_revisions: u64,
-}
-
-/// Restores the backup in `file` through `client`. `limits` are those of the client's cluster.
-/// `report` gets lines about the progress.
-pub async fn restore(
-    client: &Client,
-    limits: &Limits,
-    file: File,
-    report: impl FnMut(&str),
-) -> Result<Verified, RestoreError> {
-    restore_with(client, limits, file, RestoreOptions::default(), report).await
-}
-
-/// Like [`restore`], with options. The returned summary has the key count and the revision of the
-/// restored cluster.
-pub async fn restore_with(
-    client: &Client,
-    limits: &Limits,
-    file: File,
-    options: RestoreOptions,
-    report: impl FnMut(&str),
-) -> Result<Verified, RestoreError> {
-    let options = LoadOptions { restore: options, ..LoadOptions::default() };
-    load(client, limits, file, options, report).await.map(|loaded| loaded.backup).map_err(|error| match error
-    {
-        LoadError::Restore(error) => error,
-        LoadError::WrittenSince(revision) | LoadError::SmallerSkip(revision) => {
-            RestoreError::Refused(Refusal::NotEmpty { revision })
-        }
-        LoadError::OtherLineage(other) => {
-            RestoreError::Refused(Refusal::OtherBackup { backup: other.checksum })
-        }
-        LoadError::Form(_) | LoadError::OldLearners(_) => unreachable!("without settings, nothing is formed"),
-    })
-}
-
-/// Like [`restore_with`], as `synod restore` does it: it can form the cluster too, and says whether
-/// an earlier run had finished.
+/// Loads the backup in `file` into the cluster of `client`. `report` gets lines about the progress.
 pub async fn load(
     client: &Client,
-    limits: &Limits,
     file: File,
-    options: LoadOptions,
-    report: impl FnMut(&str),
-) -> Result<Loaded, LoadError> {
-    load_reporting(client, limits, file, options, report).await
-}
-
-/// [`load`] for a caller that tells warnings from progress.
-#[doc(hidden)]
-pub async fn load_reporting(
-    client: &Client,
-    limits: &Limits,
-    file: File,
-    options: LoadOptions,
+    mut plan: Plan,
     mut report: impl Report,
-) -> Result<Loaded, LoadError> {
-    let RestoreOptions { replay, without_leases, skipped_revisions } = options.restore;
+) -> Result<Loaded, RestoreError> {
+    let limits = &client.cluster().limits;
+    let without_leases = plan.without_leases;
+    let replay = plan.replay.take();
     let unusable = |error| RestoreError::Unusable { error };
+
     // The first pass only verifies, so that a bad file changes nothing.
     let mut reader = Reader::of_file(rewound(&file)?).map_err(unusable)?.with_replay(replay.clone());
-    if options.has_empty_wal {
-        reader.assume_empty_wal();
+    for flaw in reader.flaws() {
+        match plan.purpose {
+            // `etcdutl` has just made this database from a snapshot, so its WAL has no writes.
+            Purpose::MemberStart if *flaw == Flaw::Database => {}
+            Purpose::Restore | Purpose::Recovery if !plan.allows_incomplete => {
+                return Err(RestoreError::Incomplete(*flaw));
+            }
+            _ => report.line(Level::Warning, &flaw.to_string()),
+        }
     }
 
     let mut misfits = Misfits::new(limits);
@@ -265,14 +192,11 @@ pub async fn load_reporting(
     }
     reader.leveled_notes().iter().for_each(|(level, note)| report.line(*level, note));
 
-    let known_term = reader.etcd_term().max(reader.lineage().map(|it| it.base_round)).unwrap_or(0);
-    let files_bump = reader.bump();
-    let sources = reader.sources();
+    let provenance = Provenance::of(&reader);
     let etcd_passwords = reader.etcd_passwords();
     let leases = Vec::from_iter(reader.leases());
     let total_bytes = reader.total_bytes();
     let raised_value_bytes = reader.raised_value_bytes();
-    let origin = reader.origin();
     let rights = reader.rights().clone();
 
     let verified = reader.finish().map_err(unusable)?;
@@ -290,52 +214,32 @@ pub async fn load_reporting(
 
     // The option is part of the restore's id: one that began with leases must not end without them.
     let checksum = verified.checksum ^ u64::from(without_leases && !leases.is_empty());
-    let mut wanted = Lineage::of_etcd(checksum, summary.revision, known_term);
-
-    // No file knows the terms of the clusters that were restored since it was made. The clock is
-    // above them all, since no cluster elects a leader each millisecond.
     let now_ms = host::unix_time().as_millis() as u64;
-    if known_term < now_ms {
-        wanted.base_round = now_ms;
-    }
-
-    wanted.source = origin.cluster_id;
-    wanted.is_recovery = options.is_recovery || origin.is_rescued;
-    wanted.skip = skipped_revisions.max(origin.skip).max(if wanted.is_recovery { RECOVERY_SKIP } else { 0 });
-
-    if let Some(settings) = &options.settings {
-        // Only a recovery stops the old members: a restored cluster may be a copy of one that goes
-        // on.
-        let old = options.replaces.or(origin.cluster_id).filter(|_| wanted.is_recovery);
-        let earlier = match &options.reported_predecessors {
-            Some((checksum, reported)) if *checksum == wanted.checksum && wanted.is_recovery => reported,
-            Some(_) | None => {
-                if origin.is_rescued && !options.is_recovery {
-                    report.line(
-                        Level::Warning,
-                        "this backup's .report file is missing, corrupt or from a newer release, so members that an earlier \
-                         recovery has dropped won't stop automatically",
-                    );
-                }
-                &options.predecessors
-            }
-        };
-        let descent = Descent { replaces: old, predecessors: earlier.clone(), sources };
-        formation::form_if_new(client.cluster(), settings, &wanted, &descent, &mut report).await?;
+    let wanted = plan.lineage(&provenance, checksum, summary.revision, now_ms);
+    let min_skip = plan.min_skip(&provenance);
+    let descent = plan.descent(provenance, &wanted, now_ms);
+    if plan.purpose != Purpose::MemberStart {
+        formation::form_if_new(client.cluster(), &plan.settings, &wanted, &descent, &mut report).await?;
     }
 
     let mut progress = Progress::begin(client, report).await;
     value_limit::check_version(client, limits, verified.longest_value, &mut progress).await?;
     let content = Content { rights: &rights, leases: &leases };
-    let (backup, lineage) = match lineage::begin(client, wanted, content, &mut progress).await? {
-        Start::Load { backup, lineage } => (backup, lineage),
+    let lineage = match lineage::begin(client, wanted, min_skip, content, &mut progress).await? {
+        Start::Load(lineage) => lineage,
         Start::Finished(revision) => {
             summary.revision = revision;
             return Ok(Loaded { backup: Verified { summary, checksum, ..verified }, was_finished: true });
         }
     };
-    for line in bump::advice(lineage.skip.saturating_add(files_bump), lineage.loaded_revision()) {
-        progress.warn(&line);
+    if plan.purpose != Purpose::MemberStart {
+        formation::record(client.cluster(), &descent).await?;
+    }
+    if lineage.skip == 0 {
+        progress.warn(
+            "no revisions are skipped. If clients have seen later revisions than this file has, fencing tokens \
+             go backwards and watches miss changes; in that case, restore it again with a revision bump",
+        );
     }
 
     if raised_value_bytes > limits.value_bytes {
@@ -348,7 +252,7 @@ pub async fn load_reporting(
         progress.retry(|| client.limit_total_bytes(0)).await?;
     }
     if !without_leases {
-        pipeline::grant(client, backup, &leases, &mut progress).await?;
+        pipeline::grant(client, checksum, &leases, &mut progress).await?;
     }
 
     // If the file was replaced after verification, that is noticed below, and the restore is left
@@ -362,9 +266,9 @@ pub async fn load_reporting(
         }
         Ok(records)
     };
-    pipeline::send(client, backup, next_chunk, &mut progress).await?;
+    pipeline::send(client, checksum, next_chunk, &mut progress).await?;
     if reader.finish().map_err(changed)? != verified {
-        return Err(RestoreError::Changed("its contents differ from those that were verified".into()).into());
+        return Err(RestoreError::Changed("its contents differ from those that were verified".into()));
     }
 
     if rights != Rights::default() {
@@ -384,7 +288,7 @@ pub async fn load_reporting(
     if let Some(bytes) = total_bytes {
         progress.retry(|| client.limit_total_bytes(bytes)).await?;
     }
-    pipeline::end(client, backup, lineage.loaded_revision(), &mut progress).await?;
+    pipeline::end(client, checksum, lineage.loaded_revision(), &mut progress).await?;
 
     let (keys, bytes) = progress.restored();
     if let Some(limit) = total_bytes.filter(|limit| bytes > *limit) {
@@ -401,14 +305,6 @@ pub async fn load_reporting(
         ));
     } else if !leases.is_empty() {
         progress.report(&format!("{} leases were restored with their full TTL", leases.len()));
-    }
-    if lineage.skip > skipped_revisions && !options.is_recovery {
-        let why = if lineage.is_recovery {
-            "as a recovery does"
-        } else {
-            "as requested when this restore was first started"
-        };
-        progress.report(&format!("skipped {} revisions, {why}", lineage.skip));
     }
 
     summary.keys = keys;

@@ -7,10 +7,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use synod_operator::bootstrap::FormError;
-use synod_operator::restore::{LoadError, RestoreError};
+use synod_operator::restore::RestoreError;
 use synod_protocol::Slot;
-use synod_protocol::command::Refusal;
 
 /// The reason why a recovery failed. A failed recovery never modifies a survivor.
 #[derive(Debug, thiserror::Error)]
@@ -117,34 +115,12 @@ pub enum RecoveryError {
         "--without {0} is neither a process name, such as a1 or l2, nor an existing path; nothing was changed"
     )]
     NoSurvivor(String),
-    /// The new cluster can't be formed.
+    /// The result can't be loaded into the new cluster, or comes from an incomplete file.
     #[error(transparent)]
-    Form(#[from] FormError),
-    /// The keys can't be restored.
-    #[error(
-        "the new cluster was formed, but the keys weren't restored (to resume, run this command again with the same survivors)"
-    )]
     Restore(#[from] RestoreError),
     /// The keys were restored, but the new cluster then stopped responding.
     #[error(
         "the keys were restored, but the new cluster has stopped answering\nhint: run `synod status` to see which processes are down"
     )]
     Unconfirmed,
-    /// The new cluster can't be loaded, for example because it already has other data.
-    #[error(transparent)]
-    Load(LoadError),
-}
-
-impl From<LoadError> for RecoveryError {
-    fn from(error: LoadError) -> RecoveryError {
-        match error {
-            LoadError::Form(error) => RecoveryError::Form(error),
-            LoadError::Restore(
-                error @ (RestoreError::Refused(Refusal::NotEmpty { .. } | Refusal::OtherBackup { .. })
-                | RestoreError::TooLong { .. }),
-            ) => RecoveryError::Load(error.into()),
-            LoadError::Restore(error) => RecoveryError::Restore(error),
-            error => RecoveryError::Load(error),
-        }
-    }
 }

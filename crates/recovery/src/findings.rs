@@ -10,15 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use synod_operator::restore::later_bump_advice;
 use synod_operator::text::escape;
 use synod_protocol::command::{Command, Operation, Outcome, Reply, commands};
 use synod_protocol::txn::{Action, FlatTxn};
-use synod_protocol::{AcceptorId, Lineage, Location, NodeId, PlacementEdits, Revision, Slot, Value, wire};
+use synod_protocol::{AcceptorId, Location, NodeId, PlacementEdits, Revision, Slot, Value, wire};
 
 use crate::conclusion::{Conclusion, Kind};
 use crate::error::RecoveryError;
-use crate::generations::{ForeignSurvivor, Generation, REVISION_BUMP};
+use crate::generations::{ForeignSurvivor, Generation};
 use crate::survivors::{LEFT_OUT, PassedOver, Survivors};
 use crate::votes::{Choice, known_positions};
 
@@ -69,9 +68,6 @@ pub(crate) struct Findings {
     pub(crate) refused: Vec<String>,
     /// The report's line about the sites and priorities that the new cluster won't inherit.
     pub(crate) placement: String,
-    /// The number of revisions that the new cluster skips, so that it doesn't reuse the revisions
-    /// of lost writes.
-    pub(crate) skip: u64,
     /// The report's lines about newer clusters that the operator has excluded with `--without`.
     pub(crate) given_up: String,
     /// If the base is a backup that an earlier recovery has saved, the conclusion of that
@@ -154,15 +150,7 @@ pub(crate) fn newer_clusters(foreign_survivors: &[&ForeignSurvivor]) -> Recovery
     let describe = |it: &&ForeignSurvivor| {
         let revision =
             it.generation.revision.map_or(String::new(), |revision| format!(", at revision {revision}"));
-        let is_only_restored = |lineage: Lineage| {
-            !lineage.is_recovery && it.generation.revision == Some(lineage.loaded_revision())
-        };
-        let what = if it.generation.lineage.is_some_and(is_only_restored) {
-            "which `synod restore` has loaded without the revision bump of a recovery"
-        } else {
-            "which is newer than the result"
-        };
-        format!("{}: another cluster, {what}{revision}", it.name)
+        format!("{}: another cluster, which is newer than the result{revision}", it.name)
     };
 
     let advice = if foreign_survivors.iter().all(|it| it.is_healthy) {
@@ -183,14 +171,7 @@ pub(crate) fn describe_given_up(foreign_survivors: &[&ForeignSurvivor]) -> Strin
         return String::new();
     }
     let names = Vec::from_iter(foreign_survivors.iter().map(|it| it.name.as_str())).join(", ");
-    let text = line("missing", format!("all writes of the later cluster that is left out: {names}"));
-    if foreign_survivors.iter().any(|it| it.generation.revision.is_some()) {
-        return text;
-    }
-    let advice = "that cluster's revision is unknown, so fencing tokens may go backwards. To prevent that, add \
-     --bump-revision with the number that its restore or recovery printed, or with a number above its \
-     last revision";
-    text + &line("warning", advice)
+    line("missing", format!("all writes of the later cluster that is left out: {names}"))
 }
 
 /// Formats the line about the settings made with `synod admin place`. Empty if there are none.
@@ -266,10 +247,6 @@ impl Findings {
         if self.is_unidentified {
             text += &line("", "This backup has no cluster ID. Make sure that it is the right one.");
         }
-        if self.skip > REVISION_BUMP {
-            text += &line("skips", format!("{} revisions", self.skip));
-        }
-        text += &line("later", later_bump_advice(Revision(self.last.revision.0.saturating_add(self.skip))));
 
         let conclusion = self.conclusion(is_full);
         text.extend(conclusion.passages.iter().map(|passage| passage.text.as_str()));

@@ -13,11 +13,6 @@
 
 use synod_protocol::{ClusterId, DiskId, Lineage, Revision};
 
-/// The minimum number of revisions that a recovered cluster skips, so that it doesn't reuse the
-/// revision of a lost write. A cluster would need more than 100 days at 100,000 writes per second
-/// to use this many revisions.
-pub const REVISION_BUMP: u64 = synod_operator::restore::RECOVERY_SKIP;
-
 /// A cluster's id, which may be only partly known. A backup that was taken at cluster version 3
 /// records only the low 32 bits of the id.
 #[derive(Clone, Copy, Debug)]
@@ -82,11 +77,13 @@ impl Generation {
     /// Whether this cluster has finished loading the recovered state `result`. If so, an earlier
     /// run of the same recovery has created this cluster.
     pub(crate) fn is_recovered_from(&self, result: &Generation) -> bool {
-        let skipped = result.revision.map(|revision| Revision(revision.0.saturating_add(REVISION_BUMP)));
-        self.revision >= skipped
-            && self
-                .lineage
-                .map_or(self.replaces(result), |lineage| result.checksums.contains(&lineage.checksum))
+        let has_loaded = |lineage: Lineage| lineage.skip > 0 && result.checksums.contains(&lineage.checksum);
+        self.revision > result.revision && self.lineage.map_or(self.replaces(result), has_loaded)
+    }
+
+    /// Whether this cluster is known to have had no write since it was loaded.
+    pub(crate) fn is_as_loaded(&self) -> bool {
+        self.lineage.is_some_and(|lineage| self.revision == Some(lineage.loaded_revision()))
     }
 
     /// Whether this cluster may have accepted writes after `result`, which is a state of a
@@ -103,16 +100,6 @@ impl Generation {
         let is_earlier = self.time_us.zip(result.time_us).is_some_and(|(own, result)| own <= result);
         self.descends_from(result)
             || (!result.descends_from(self) && !is_earlier && (is_running || self.is_restored))
-    }
-
-    /// The number of revisions that a new cluster must skip, so that it reuses no revision of this
-    /// cluster. The new cluster is loaded from a state with the revision `result`.
-    ///
-    /// If this cluster's revision is unknown, it is assumed to be `result` plus `REVISION_BUMP`.
-    pub(crate) fn skip_after(&self, result: Revision) -> u64 {
-        self.revision
-            .map_or(REVISION_BUMP, |own| own.0.saturating_sub(result.0))
-            .saturating_add(REVISION_BUMP)
     }
 }
 

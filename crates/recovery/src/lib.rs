@@ -43,31 +43,29 @@ use synod_protocol::Cluster;
 pub use ancestry::{Ancestry, compare_states};
 pub use base::{Base, choose_base};
 pub use error::RecoveryError;
-pub use generations::REVISION_BUMP;
 pub use journal::read_journal;
-#[doc(hidden)]
-pub use report_file::read_predecessors;
+pub use report_file::read_ancestry;
 pub use rescue::Rescue;
 use survivors::Survivors;
 pub use votes::{AcceptorVotes, Choice, choose};
 
-/// The options of [`examine_with`].
+/// The options of [`examine`].
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ExamineOptions {
     /// Whether to apply only the votes that are certain, and omit those that may never have been
     /// chosen.
     pub certain_only: bool,
     /// The survivors to exclude, given as names of running processes or as paths.
     pub without: Vec<String>,
-    /// The minimum number of revisions that the new cluster skips, so that it doesn't reuse the
-    /// revisions of lost writes. If the recovery computes a higher number, that number is used.
+    /// The minimum number of revisions that the new cluster skips.
     pub skipped_revisions: u64,
+    /// Whether the result may be just a file that is known to be incomplete.
+    pub allows_incomplete: bool,
 }
 
 /// Reads the survivors of `cluster` and computes the recovered state, without changing anything.
 /// The survivors are the cluster's running processes, and the data directories, backups and
-/// archives at `paths`. With `certain_only`, votes that may never have been chosen are not applied.
+/// archives at `paths`.
 ///
 /// # Errors
 /// `RecoveryError` lists all errors. The main ones are:
@@ -79,23 +77,12 @@ pub struct ExamineOptions {
 pub async fn examine(
     cluster: &Cluster,
     paths: &[PathBuf],
-    certain_only: bool,
-) -> Result<Rescue, RecoveryError> {
-    examine_with(cluster, paths, ExamineOptions { certain_only, ..ExamineOptions::default() }).await
-}
-
-/// Like [`examine`], with more options.
-///
-/// # Errors
-/// As for [`examine`].
-pub async fn examine_with(
-    cluster: &Cluster,
-    paths: &[PathBuf],
     options: ExamineOptions,
 ) -> Result<Rescue, RecoveryError> {
     let mut survivors = Survivors::new(cluster.limits)?;
     survivors.leave_out(options.without)?;
     survivors.skip_revisions = options.skipped_revisions;
+    survivors.allows_incomplete = options.allows_incomplete;
 
     let journals = paths::read_states(&mut survivors, paths)?;
     // Read the directories before the running processes. Several clusters may have running

@@ -359,11 +359,12 @@ fn verify_backup(mut file: File, name: String) -> Result<Candidate, Box<dyn std:
 
     let generation = generation_of(&reader);
     let origin = reader.origin();
+    let flaw = reader.flaws().first().copied();
     let quota_bytes = reader.total_bytes();
     let backup::Verified { summary, bytes, checksum, .. } = reader.finish()?;
     let generation = Generation { checksums: vec![checksum], revision: Some(summary.revision), ..generation };
     let state = Candidate::new(name, source(file, bytes), summary.applied);
-    Ok(Candidate { generation, origin, quota_bytes, ..state })
+    Ok(Candidate { generation, origin, flaw, quota_bytes, ..state })
 }
 
 /// Reads the report file that an earlier recovery has saved beside `backup`, if there is one. A

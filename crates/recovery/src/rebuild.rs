@@ -17,9 +17,10 @@ use synod_engine::{checkpoint_files, lsm};
 use synod_journal::directory::read_only::ReadOnly;
 use synod_operator::archive::KeylessState;
 use synod_operator::backup::{self, Reader, Target, Unpacked};
+use synod_operator::restore::RestoreError;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{BatchHeader, Call, Command, Operation, SessionId, commands};
-use synod_protocol::{ClusterVersion, Revision, Slot, Value, is_for_load};
+use synod_protocol::{ClusterVersion, Slot, Value, is_for_load};
 use synod_store::history::Replay;
 use synod_store::{
     ArchiveLoader, AssumedSessions, BackupReader, BackupWriter, Cursor, MemoryStorage, SnapshotLoader,
@@ -30,7 +31,7 @@ use crate::ancestry::{Ancestry, compare_keys, compare_states};
 use crate::base::choose_base;
 use crate::error::RecoveryError;
 use crate::findings::{self, Findings, Point};
-use crate::generations::{ForeignSurvivor, Generation, PartialClusterId, REVISION_BUMP};
+use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
 use crate::paths;
 use crate::rescue::Rescue;
 use crate::survivors::{Candidate, Earlier, Source, Survivors};
@@ -173,6 +174,14 @@ fn conclude(
         return Err(findings::newer_survivors(&further, voted));
     }
 
+    // With surviving votes, the report says what may be missing.
+    if let Some(flaw) = base.flaw
+        && survivors.acceptors.is_empty()
+        && !survivors.allows_incomplete
+    {
+        return Err(RestoreError::Incomplete(flaw).into());
+    }
+
     let is_newer =
         |it: &&ForeignSurvivor, result: &Generation| it.generation.is_newer_than(result, it.is_running);
     let is_own = |it: &&ForeignSurvivor| {
@@ -187,10 +196,11 @@ fn conclude(
     let given_up = Vec::from_iter(survivors.foreign_survivors.iter().filter(is_given_up));
     findings.given_up = findings::describe_given_up(&given_up);
 
-    // The new cluster must also skip the revisions that those clusters have used. Clients use
-    // revisions as fencing tokens, which must keep increasing.
-    let skips = given_up.iter().map(|it| it.generation.skip_after(findings.last.revision));
-    let skip = skips.chain([survivors.skip_revisions, base.origin.skip]).fold(REVISION_BUMP, u64::max);
+    // The new cluster must also skip the revisions of those clusters, even if they are ahead of the
+    // clock from which it continues.
+    let ahead = given_up.iter().filter_map(|it| it.generation.revision);
+    let skips = ahead.map(|revision| revision.0.saturating_sub(findings.last.revision.0));
+    let skip = skips.fold(survivors.skip_revisions.max(base.origin.skip), u64::max);
 
     let mut origin = SnapshotOrigin::default();
     origin.cluster = generation.cluster.map(|name| name.low_bits);
@@ -214,15 +224,13 @@ fn conclude(
         return Err(findings::newer_clusters(&newer));
     }
 
-    let loaded = Revision(findings.last.revision.0.saturating_add(skip));
-    let successor = successors.into_iter().find(|it| it.generation.revision > Some(loaded)).cloned();
+    let successor = successors.into_iter().find(|it| !it.generation.is_as_loaded()).cloned();
     let foreign_survivors =
         survivors.foreign_survivors.iter().map(|it| findings::describe_foreign(it, Some(&generation)));
     findings.survivors = found
         + &findings::list_unused(&survivors)
         + &String::from_iter(foreign_survivors)
         + &findings.survivors;
-    findings.skip = skip;
 
     // Pass the old cluster's predecessors (the clusters that it has replaced) on to the new
     // cluster. A member of any predecessor then stops if it contacts the new cluster.
@@ -236,7 +244,6 @@ fn conclude(
         cluster: survivors.cluster_id(),
         generation,
         findings,
-        rosters,
         predecessors,
         backup,
         checksum,
@@ -581,7 +588,6 @@ impl Plan<'_> {
             replay_doubt,
             refused,
             placement: findings::describe_placement(&self.survivors.placement),
-            skip: REVISION_BUMP,
             given_up: String::new(),
             earlier: self
                 .base

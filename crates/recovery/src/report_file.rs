@@ -100,9 +100,9 @@ fn decode(bytes: &[u8]) -> Result<Option<Facts>, FactsError> {
     serde_json::from_str(json).map(Some).map_err(|_| FactsError::Damaged)
 }
 
-/// Reads the report file beside `backup`. Returns the checksum of the backup that the report
-/// describes, and the predecessors of that backup's cluster (the clusters that it has replaced).
-/// Returns `None` if the report is missing or unusable.
-pub fn read_predecessors(backup: &Path) -> Option<(u64, Predecessors)> {
-    read(backup).ok().flatten().map(|facts| (facts.checksum, facts.predecessors))
+/// Reads the report file beside `backup`. Returns the cluster that was recovered, and the clusters
+/// that it had replaced. Returns `None` if the report is missing or unusable.
+pub fn read_ancestry(backup: &Path) -> Option<(ClusterId, Predecessors)> {
+    let facts = read(backup).ok()??;
+    Some((facts.cluster?, facts.predecessors))
 }

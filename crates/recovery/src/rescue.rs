@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use synod_client::Client;
-use synod_operator::restore::{self, LoadOptions};
-use synod_operator::{ScopedCluster, membership};
+use synod_operator::membership;
+use synod_operator::restore::{self, Plan, Purpose};
 use synod_protocol::cluster::Settings;
-use synod_protocol::{Cluster, ClusterId, Predecessors, Revision, Rosters, Slot};
+use synod_protocol::{Cluster, ClusterId, Predecessors, Revision, Slot};
 use tempfile::NamedTempFile;
 
 use crate::error::RecoveryError;
 use crate::findings::{self, Findings};
-use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
+use crate::generations::{ForeignSurvivor, Generation};
 use crate::report_file::{self, Facts};
 use crate::running;
 
@@ -30,8 +30,6 @@ pub struct Rescue {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) generation: Generation,
     pub(crate) findings: Findings,
-    /// The old cluster's members, if an acceptor has survived.
-    pub(crate) rosters: Rosters,
     /// The earlier clusters from which the old cluster descends.
     pub(crate) predecessors: Predecessors,
     /// The recovered state, as a backup in a temporary file.
@@ -42,8 +40,7 @@ pub struct Rescue {
     /// file is then loaded instead of `backup`. `synod restore` would load the same file, so a
     /// recovery can resume an interrupted `synod restore`, and vice versa.
     pub(crate) original: Option<File>,
-    /// The number of revisions that the new cluster skips, so that it doesn't reuse the revisions
-    /// of lost writes.
+    /// The minimum number of revisions that the new cluster skips.
     pub(crate) skip: u64,
     /// A running cluster into which an earlier recovery has loaded this same state, and which has
     /// accepted writes since. If there is such a cluster, this result is outdated.
@@ -144,31 +141,14 @@ impl Rescue {
     pub async fn finished_in(&self, new: &Cluster) -> Option<(ClusterId, Revision)> {
         running::survey(new).await.0.iter().find_map(|group| {
             let generation = group.generation();
-            let loaded =
-                self.generation.revision.map(|revision| Revision(revision.0.saturating_add(self.skip)));
             let is_finished = group.is_healthy()
-                && generation.revision >= loaded
+                && generation
+                    .revision
+                    .zip(self.generation.revision)
+                    .is_some_and(|(new, old)| new.0 >= old.0.saturating_add(self.skip))
                 && generation.is_recovered_from(&self.generation);
             group.cluster.zip(generation.revision).filter(|_| is_finished)
         })
-    }
-
-    /// Returns the old cluster's id if that cluster is still running, with a quorum of acceptors
-    /// and a usable learner.
-    ///
-    /// This contacts the addresses in the surviving acceptors' rosters. If no roster has survived,
-    /// it contacts the addresses in `file`. The operator may have started empty processes there to
-    /// practise a recovery, while the rest of the old cluster runs elsewhere. So in that case, the
-    /// old cluster also counts as running if one of the empty acceptors reports that the old
-    /// cluster keeps connecting to it.
-    #[doc(hidden)]
-    pub async fn still_serving(&self, file: &Cluster) -> Option<ClusterId> {
-        let groups = running::survey(&ScopedCluster::any(file).with_rosters(&self.rosters, None)).await.0;
-        let healthy = groups.iter().filter(|group| group.is_healthy()).filter_map(|group| group.cluster);
-        let claimants = if self.rosters.now.is_known() { Vec::new() } else { restore::claimants(file).await };
-        healthy
-            .chain(claimants)
-            .find(|id| self.generation.cluster.is_some_and(|old| old.matches((*id).into())))
     }
 
     /// Checks that no process at the addresses of `new` has keys or belongs to the old cluster.
@@ -191,28 +171,28 @@ impl Rescue {
         if occupied.is_empty() { Ok(()) } else { Err(RecoveryError::Occupied(occupied.join(", "))) }
     }
 
-    /// Forms the cluster `new`, and restores the state into it through `client`, which must be a
-    /// client of that cluster. An interrupted attempt is resumed. Returns the new cluster's id and
-    /// revision.
+    /// Forms the cluster of `client` with these settings, and restores the state into it. An
+    /// interrupted attempt is resumed. Returns the new cluster's id and revision.
     ///
     /// # Errors
     /// If the cluster can't be formed, or the keys can't be restored into it.
     pub async fn restore(
         self,
-        (new, settings): (&Cluster, &Settings),
         client: &Client,
+        settings: &Settings,
         report: impl FnMut(&str),
     ) -> Result<(ClusterId, Revision), RecoveryError> {
-        let mut options = LoadOptions::default();
-        options.settings = Some(settings.clone());
-        options.is_recovery = true;
-        options.predecessors = self.predecessors;
-        options.replaces = self.generation.cluster.map(PartialClusterId::replaced_id);
-        options.restore.skipped_revisions = self.skip;
-
-        let loaded =
-            restore::load(client, &new.limits, self.original.unwrap_or(self.backup), options, report).await?;
-        let members = membership::discover(new, DISCOVERY_TIMEOUT).await;
+        let plan = Plan {
+            purpose: Purpose::Recovery,
+            bump: Some(self.skip),
+            // `examine` has checked this.
+            allows_incomplete: true,
+            settings: settings.clone(),
+            ancestry: self.generation.cluster.map(|old| (old.replaced_id(), self.predecessors)),
+            ..Plan::default()
+        };
+        let loaded = restore::load(client, self.original.unwrap_or(self.backup), plan, report).await?;
+        let members = membership::discover(client.cluster(), DISCOVERY_TIMEOUT).await;
         Ok((members.map_err(|_| RecoveryError::Unconfirmed)?.id, loaded.backup.summary.revision))
     }
 }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use synod_engine::DiskStorage;
 use synod_operator::archive::KeylessState;
+use synod_operator::backup::Flaw;
 use synod_protocol::cluster::Limits;
 use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, PlacementEdits, Predecessors, Slot};
 use synod_store::history::Replay;
@@ -80,6 +81,8 @@ pub(crate) struct Candidate {
     pub(crate) generation: Generation,
     /// For a backup, its record of how it was created.
     pub(crate) origin: SnapshotOrigin,
+    /// For a file in etcd's format, the reason why it is known to be incomplete.
+    pub(crate) flaw: Option<Flaw>,
     /// The last storage quota that a backup or archive has recorded, in bytes.
     pub(crate) quota_bytes: Option<u64>,
     /// The name by which `--without` excludes this state.
@@ -110,6 +113,7 @@ impl Candidate {
             is_identified: true,
             generation: Generation::default(),
             origin: SnapshotOrigin::default(),
+            flaw: None,
             quota_bytes: None,
             earlier: None,
         }
@@ -194,6 +198,8 @@ pub(crate) struct Survivors {
     without: Vec<String>,
     /// The minimum number of revisions to skip, from `--bump-revision`.
     pub(crate) skip_revisions: u64,
+    /// Whether the operator has given `--allow-incomplete`.
+    pub(crate) allows_incomplete: bool,
     /// The survivors that aren't used, each as its name and the reason.
     pub(crate) unused: Vec<String>,
     /// The directory for temporary files. It must be the last field, so that it is dropped after
@@ -223,6 +229,7 @@ impl Survivors {
             unnamed_backups: Vec::new(),
             without: Vec::new(),
             skip_revisions: 0,
+            allows_incomplete: false,
             unused: Vec::new(),
             scratch: scratch.map_err(RecoveryError::Scratch)?,
         })

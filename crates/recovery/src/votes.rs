@@ -63,6 +63,11 @@ impl AcceptorVotes {
         all
     }
 
+    /// The rosters that the acceptor knows.
+    pub fn rosters(&self) -> &Rosters {
+        &self.rosters
+    }
+
     /// Adds the next chunk.
     pub(crate) fn extend(&mut self, chunk: Promise) {
         (self.held, self.is_whole) = (chunk.held, chunk.complete);
@@ -108,8 +113,8 @@ pub struct Choice {
 pub(crate) fn loaded_revision(acceptor: &AcceptorVotes) -> Option<Revision> {
     let all = acceptor.votes.values().flat_map(|vote| commands(vote.value.bytes()).flatten());
     let ends = all.filter_map(|command| match command {
-        // Ignore a `RestoreEnd` with the revision `u64::MAX`. That special command doesn't end a
-        // restore, but only asks which restore is in progress.
+        // Releases up to 0.1.6 ask which restore is in progress by a `RestoreEnd` with the revision
+        // `u64::MAX`, which ends nothing.
         Command::Call(Call { operation: Operation::RestoreEnd { revision, .. }, .. }) => {
             Some(revision).filter(|revision| revision.0 < u64::MAX)
         }

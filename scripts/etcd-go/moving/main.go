@@ -173,7 +173,7 @@ func move(way string) {
 		bytes, err := io.ReadAll(snapshot)
 		must(err)
 		must(os.WriteFile(filepath.Join(s.folder, "etcd.db"), bytes, 0o600))
-		s.run(s.synod("synod", "restore", "etcd.db"))
+		s.run(s.synod("synod", "restore", "--bump-revision", "0", "etcd.db"))
 	} else {
 		stop := s.importUntilLevel()
 		rate := flood(etcd, 5*time.Second)

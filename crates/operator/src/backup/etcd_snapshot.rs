@@ -84,6 +84,38 @@ struct Location {
     bytes: usize,
 }
 
+/// A reason why a file in etcd's format is known to be incomplete, or possibly wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Flaw {
+    /// The file has no checksum, so it is a member's database instead of a snapshot.
+    #[error(
+        "this is a member's database file, not a snapshot: it has no checksum, and the last acknowledged \
+         writes may be only in etcd's WAL"
+    )]
+    Database,
+    /// A gateway has saved the file without a quorum.
+    #[error(
+        "this snapshot is stale: its member reached neither a leader nor a quorum, so it may lack \
+         acknowledged writes"
+    )]
+    Stale,
+    /// The file has etcd's CORRUPT alarm. No alarm is restored, because Synod's alarms end when
+    /// their causes end.
+    #[error("etcd had raised the CORRUPT alarm, so its members may have had different keys")]
+    Corrupt,
+}
+
+impl Flaw {
+    /// How to get a better file.
+    pub(crate) fn remedy(self) -> &'static str {
+        match self {
+            Flaw::Database => "start that etcd and use `etcdctl snapshot save`",
+            Flaw::Stale => "run `synod admin recover` with the surviving data directories",
+            Flaw::Corrupt => "use a snapshot from before the alarm",
+        }
+    }
+}
+
 /// Everything in the file other than the keys.
 #[derive(Debug, Default)]
 pub(super) struct EtcdState {
@@ -98,8 +130,7 @@ pub(super) struct EtcdState {
     pub(super) bytes: u64,
     /// Messages about the file for the operator.
     pub(super) notes: Vec<(Level, String)>,
-    /// Whether the file is a member's database instead of a snapshot. A database has no checksum.
-    pub(super) is_database: bool,
+    pub(super) flaws: Vec<Flaw>,
     /// Whether `etcdutl` has bumped the revision.
     pub(super) is_bumped: bool,
     /// The revision of the last change to a key in the file.
@@ -242,8 +273,7 @@ impl EtcdSnapshot {
             .iter_mut()
             .for_each(|(lease, ttl_ms)| *ttl_ms = *facts.odd_ttls.get(lease).unwrap_or(ttl_ms));
         if facts.is_stale {
-            state.notes.push((Level::Warning, "this snapshot is stale: its member reached neither a leader nor a quorum, so it may lack acknowledged writes"
-                    .into()));
+            state.flaws.push(Flaw::Stale);
         }
         state.facts = Some(facts);
         Ok(())
@@ -267,8 +297,6 @@ impl EtcdSnapshot {
         Ok(has_cluster_version || state.term > 1 || has_other_keys)
     }
 
-    /// Warns if etcd had raised the CORRUPT alarm, because the keys may then be wrong. No alarm is
-    /// restored, because Synod's alarms end when their causes end.
     fn note_corruption(&mut self) -> io::Result<()> {
         let mut is_corrupt = false;
         self.database.scan("alarm", |entry| {
@@ -277,15 +305,9 @@ impl EtcdSnapshot {
         })?;
 
         if is_corrupt {
-            self.state.notes.push((Level::Warning, "etcd had raised the CORRUPT alarm, so its members may have had different keys; make sure that this \
-             file comes from an intact member"
-                    .into()));
+            self.state.flaws.push(Flaw::Corrupt);
         }
         Ok(())
-    }
-
-    pub(super) fn assume_empty_wal(&mut self) {
-        self.state.is_database = false;
     }
 
     pub(super) fn state(&self) -> &EtcdState {
@@ -411,7 +433,7 @@ fn verify_checksum(database: &Database, state: &mut EtcdState) -> io::Result<()>
     state.checksum = leading_u64(&checksum)?;
 
     if !is_snapshot {
-        state.is_database = true;
+        state.flaws.push(Flaw::Database);
         return Ok(());
     }
 

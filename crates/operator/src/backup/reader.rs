@@ -20,7 +20,7 @@ use synod_store::{
 };
 
 use super::bbolt::{SIGNATURE_BYTES, is_bbolt};
-use super::etcd_snapshot::{EtcdSnapshot, EtcdState};
+use super::etcd_snapshot::{EtcdSnapshot, EtcdState, Flaw};
 use super::gateway_facts::GatewayFacts;
 use crate::report::Level;
 
@@ -197,14 +197,9 @@ impl<R: Read> Reader<R> {
         self.etcd().map_or(0, EtcdState::bump)
     }
 
-    /// Suppresses the note that an etcd member's database may lack the last writes, which are only
-    /// in etcd's WAL. Use this if `etcdutl` has just created the database from a snapshot, so that
-    /// the WAL has no writes.
-    #[doc(hidden)]
-    pub fn assume_empty_wal(&mut self) {
-        if let Input::Etcd(snapshot) = &mut self.input {
-            snapshot.assume_empty_wal();
-        }
+    /// The reasons why the file is known to be incomplete. They are known once it is open.
+    pub fn flaws(&self) -> &[Flaw] {
+        self.etcd().map_or(&[], |state| &state.flaws)
     }
 
     /// The additional bcrypt hashes of users' passwords, which snapshots in etcd's format need.
@@ -224,11 +219,12 @@ impl<R: Read> Reader<R> {
     /// Messages about the file for the operator. The list is complete after the last chunk.
     #[doc(hidden)]
     pub fn notes(&self) -> Vec<String> {
-        self.leveled_notes().iter().map(|(level, note)| level.worded(note)).collect()
+        let flaws = self.flaws().iter().map(|flaw| (Level::Warning, flaw.to_string()));
+        self.leveled_notes().into_iter().chain(flaws).map(|(level, note)| level.worded(&note)).collect()
     }
 
     pub(crate) fn leveled_notes(&self) -> Vec<(Level, String)> {
-        let Some(EtcdState { revision, leases, rights, notes, is_database, .. }) = self.etcd() else {
+        let Some(EtcdState { revision, leases, rights, notes, .. }) = self.etcd() else {
             return Vec::new();
         };
 
@@ -240,17 +236,7 @@ impl<R: Read> Reader<R> {
             rights.roles.len(),
             if rights.login { "on" } else { "off" }
         );
-        let wal_note = is_database.then(|| {
-            "this is a member's database file, not a snapshot: it has no checksum, and the last writes may be \
-             only in etcd's WAL. If that etcd can still run, use `etcdctl snapshot save`"
-                .into()
-        });
-
-        std::iter::once(contents)
-            .chain(wal_note)
-            .map(|note| (Level::Info, note))
-            .chain(notes.iter().cloned())
-            .collect()
+        std::iter::once((Level::Info, contents)).chain(notes.iter().cloned()).collect()
     }
 
     /// Applies the archived changes in `replay`, if any, on top of the backup.

@@ -117,6 +117,31 @@ pub(super) async fn reconfigure_and_move(
     }
 }
 
+/// Changes the roster's metadata with `amend`, unless that changes nothing. The members stay the
+/// same, so no acceptor beyond a quorum is waited for.
+pub(crate) async fn amend_roster(
+    file: &Cluster,
+    timeout: Duration,
+    amend: impl Fn(&mut Roster),
+) -> Result<(), ReconfigurationError> {
+    let file = &ScopedCluster::of(file).affiliated();
+    loop {
+        let Membership { cluster, rosters, .. } = discover(file, rpc_timeout(timeout)).await?;
+        let mut next = (*rosters.now).clone();
+        amend(&mut next);
+        if next == *rosters.now {
+            return Ok(());
+        }
+
+        next.number += 1;
+        let current = file.with_cluster(&cluster);
+        let edit = Edit { without: next.disks.keys().copied().collect(), ..Edit::default() };
+        if drive_reconfiguration(&current, &rosters, next, &edit, timeout, &mut |_| {}).await?.is_some() {
+            return Ok(());
+        }
+    }
+}
+
 /// Refuses a roster that tolerates fewer failures than the current one, unless it still tolerates
 /// `survive`.
 fn keep_fault_tolerance(

@@ -15,10 +15,9 @@ use synod_protocol::{Cluster, LeaseId, Lineage, Revision};
 
 use super::misfits::Misfits;
 use super::pipeline::{self, Progress};
-use super::{LoadError, RestoreError, formation};
+use super::{RestoreError, formation};
 
 /// An initial copy in progress. Until the copy ends, the cluster is loading and serves no clients.
-#[doc(hidden)]
 pub struct FirstCopy {
     client: Client,
     lineage: Lineage,
@@ -34,7 +33,11 @@ impl std::fmt::Debug for FirstCopy {
 impl FirstCopy {
     /// Forms the cluster, unless it is already formed. A cluster that is formed here serves nothing
     /// until the copy has ended.
-    pub async fn form(cluster: &Cluster, settings: &Settings, mut report: fn(&str)) -> Result<(), LoadError> {
+    pub async fn form(
+        cluster: &Cluster,
+        settings: &Settings,
+        mut report: fn(&str),
+    ) -> Result<(), RestoreError> {
         formation::form_if_new(
             cluster,
             settings,

@@ -1,21 +1,23 @@
 //! Forms the cluster into which a backup is restored, unless that cluster is already formed. The
-//! new cluster starts out as loading, so that clients never see its empty store. A restore that
-//! ends at revision 0 has no keys, and gets an ordinary cluster instead.
+//! new cluster starts out as loading, so that clients never see its empty store.
+//!
+//! Its roster records the clusters that it replaces. Their members stop if they find it at a
+//! member's address (rule S13). So a load is refused while a working cluster has a member there.
 
 use std::time::Duration;
 
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{Formation, Status};
-use synod_protocol::{Cluster, ClusterId, Lineage, Revision, Slot};
+use synod_protocol::{Cluster, ClusterId, Lineage, Roster, Slot};
 use tokio::time::sleep;
 
-use super::{LoadError, absent};
-use crate::bootstrap::{Descent, form_for_load, form_successor};
+use super::{RestoreError, absent};
+use crate::bootstrap::{Descent, STARTUP_TIMEOUT, form_for_load};
+use crate::membership;
 use crate::report::{Level, Report};
 use crate::rpc::{Connection, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
 use crate::source::DISCOVERY_TIMEOUT;
-use crate::{bootstrap, membership};
 
 /// Forms the cluster for a restore with this lineage, unless the cluster is already formed.
 pub(super) async fn form_if_new(
@@ -24,7 +26,7 @@ pub(super) async fn form_if_new(
     lineage: &Lineage,
     descent: &Descent,
     report: &mut impl Report,
-) -> Result<(), LoadError> {
+) -> Result<(), RestoreError> {
     let cluster = &ScopedCluster::any(cluster);
     let ask = |mut connection: Connection| async move { connection.status().await };
     let poller = cluster.poller_of_members(STATUS_TIMEOUT);
@@ -53,7 +55,7 @@ pub(super) async fn form_if_new(
     let is_open = formations.iter().any(|formation| formation.cluster().is_some());
     let is_empty = formations.len() == cluster.acceptors.len() && !is_open;
     if is_empty && !learners.is_empty() {
-        return Err(LoadError::OldLearners(learners.join(", ")));
+        return Err(RestoreError::OldLearners(learners.join(", ")));
     }
 
     // Decide whether the cluster is formed, which can be so even if some acceptors are down.
@@ -78,18 +80,13 @@ pub(super) async fn form_if_new(
     if let Some(line) = absent::describe(current, &silent, is_formed) {
         report.line(Level::Info, &line);
     }
+
+    let is_done = members.as_ref().is_ok_and(|members| is_recorded(descent, &members.rosters.now));
+    if !is_done {
+        refuse_if_claimed(cluster, members.ok().map(|members| members.id).filter(|_| is_formed)).await?;
+    }
     if is_formed {
         return Ok(());
-    }
-
-    if let Some(old) = descent.replaces
-        && claimants(cluster).await.contains(&old)
-    {
-        report.line(Level::Warning, &format!(
-            "cluster {old} is still running, and has a member at these addresses. Its members will now stop, and \
-             its clients will move to the new cluster. The members' logs say how to undo this. Use other \
-             addresses for test restores"
-        ));
     }
 
     // Each step reports the state of every acceptor, even if it is unchanged. Drop the duplicates.
@@ -100,32 +97,47 @@ pub(super) async fn form_if_new(
         }
     };
 
-    // If the restore ends at revision 0, form an ordinary cluster. Below cluster version 3, a
-    // cluster counts as loading until its revision is above 0. So after this restore, it would
-    // never start to serve.
-    if lineage.loaded_revision() == Revision::ZERO {
-        form_successor(cluster, settings, descent.replaces, bootstrap::STARTUP_TIMEOUT, step).await?;
-    } else {
-        form_for_load(cluster, settings, descent, step).await?;
-    }
+    form_for_load(cluster, settings, descent, lineage.loaded_revision(), step).await?;
     Ok(())
 }
 
-/// Returns the running clusters that still claim an address of `cluster`. A cluster claims an
-/// address if it connects to the empty acceptor there, expecting one of its own members.
-pub async fn claimants(cluster: &Cluster) -> Vec<ClusterId> {
-    let cluster = &ScopedCluster::any(cluster);
-    let ask = |mut connection: Connection| async move {
-        if connection.cluster().is_some() {
-            return Ok(None);
-        }
+/// Whether `roster` needs no further record of `descent`. An import has none.
+fn is_recorded(descent: &Descent, roster: &Roster) -> bool {
+    descent.succession.is_none_or(|own| roster.succession().is_some_and(|it| it.backup == own.backup))
+}
 
-        // The members of such a cluster reconnect only after a backoff. So if the acceptor has just
-        // started, give them that much time before asking it.
-        let age = Duration::from_micros(connection.counters().await?.now_us);
-        sleep(Duration::from_millis(cluster.tuning.reconnect_max_ms * 3 / 2).saturating_sub(age)).await;
-        connection.health().await
+/// Records `descent` in the roster of a cluster that this restore hasn't formed.
+pub(super) async fn record(cluster: &Cluster, descent: &Descent) -> Result<(), RestoreError> {
+    let amend = |roster: &mut Roster| {
+        if !is_recorded(descent, roster) {
+            descent.record_in(roster);
+        }
     };
-    let replies = cluster.poller(cluster.acceptors.keys().copied(), STATUS_TIMEOUT).once(ask).await;
-    replies.into_iter().filter_map(|(_, reply)| reply.ok()??.claimed_by).collect()
+    let amended = membership::amend_roster(cluster, STARTUP_TIMEOUT, amend).await;
+    amended.map_err(|error| RestoreError::Unrecorded(error.into()))
+}
+
+/// Fails if a working cluster other than `own` *claims* an address of `cluster`: it connects to the
+/// process there, and expects one of its own members.
+async fn refuse_if_claimed(cluster: &ScopedCluster, own: Option<ClusterId>) -> Result<(), RestoreError> {
+    // The members of such a cluster reconnect only after a backoff.
+    let backoff = Duration::from_millis(cluster.tuning.reconnect_max_ms * 3 / 2);
+    let claimant = async || {
+        let ask = |mut connection: Connection| async move {
+            let age = Duration::from_micros(connection.counters().await?.now_us);
+            sleep(backoff.saturating_sub(age)).await;
+            connection.health().await
+        };
+        let replies = cluster.poller_of_members(STATUS_TIMEOUT).once(ask).await;
+        replies.into_iter().filter_map(|(_, reply)| reply.ok()??.claimed_by).find(|id| Some(*id) != own)
+    };
+
+    // A process remembers a claim for a while, and the operator may just have stopped that cluster.
+    if claimant().await.is_some() {
+        sleep(3 * backoff).await;
+        if let Some(id) = claimant().await {
+            return Err(RestoreError::Claimed(id));
+        }
+    }
+    Ok(())
 }

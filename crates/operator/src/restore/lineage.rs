@@ -1,29 +1,22 @@
-//! Determines whether a restore is new, resumes an interrupted run, or has already finished. Also
-//! determines its *skip*: the number of revisions that the restored cluster jumps ahead, so that it
-//! reuses no revision that clients have seen.
+//! Determines whether a restore is new, resumes an interrupted run, or has already finished.
 //!
-//! From cluster version 4 on, the cluster records the backup's checksum and the skip in its
-//! lineage. Below version 4, it records only an ID for the restore in progress. That ID is
-//! therefore derived from both the checksum and the skip. A second run must find the first run's
-//! skip to match the ID, and then skips at least as many revisions.
+//! From cluster version 4 on, the cluster records the backup's checksum in its lineage, together
+//! with the *skip*: the number of revisions that the restored cluster jumps ahead.
 
 use synod_client::Client;
 use synod_protocol::command::{AdminCommand, Refusal};
 use synod_protocol::message::Consistency;
 use synod_protocol::rights::Rights;
-use synod_protocol::{LeaseId, Lineage, Revision, Stage, wire};
+use synod_protocol::{LeaseId, Lineage, Revision, Stage};
 
+use super::RestoreError;
 use super::pipeline::Progress;
-use super::{LoadError, RestoreError};
 use crate::report::Report;
-
-/// The minimum number of revisions that a recovered cluster skips.
-pub const RECOVERY_SKIP: u64 = 1_000_000_000_000;
 
 /// The work that remains for this run.
 pub(super) enum Start {
-    /// The whole backup must be sent, under the restore ID `backup`.
-    Load { backup: u64, lineage: Lineage },
+    /// The whole backup must be sent.
+    Load(Lineage),
     /// Nothing remains, because the restore has already ended at this revision.
     Finished(Revision),
 }
@@ -51,36 +44,42 @@ impl Content<'_> {
     }
 }
 
-/// Begins or resumes a restore. `wanted` has the backup's checksum and revision, and the requested
-/// skip.
+/// Begins or resumes a restore. `wanted` has the backup's checksum and revision, and this run's
+/// skip, of which the operator has asked for `min_skip`.
 pub(super) async fn begin(
     client: &Client,
-    wanted: Lineage,
+    mut wanted: Lineage,
+    min_skip: u64,
     content: Content<'_>,
     progress: &mut Progress<impl Report>,
-) -> Result<Start, LoadError> {
+) -> Result<Start, RestoreError> {
     let read = progress.retry(|| client.record("", Consistency::Linearizable)).await?;
     let found = progress.freshness(read.slot).await;
     let recorded = found.and_then(|found| found.lineage);
     let own = recorded.filter(|recorded| recorded.checksum == wanted.checksum);
     let revision = found.map_or(read.value.revision, |found| found.revision);
 
+    // The clock has advanced since an earlier run, which is no reason to change that run's skip.
+    if let Some(own) = own.filter(|own| own.skip >= min_skip.max(1)) {
+        wanted.skip = own.skip;
+    }
+
     // An earlier run with this backup has finished.
     if let Some(own) = own
         && found.is_some_and(|found| found.stage == Some(Stage::Serving))
     {
         if revision > own.loaded_revision() || !content.is_unchanged(client, progress).await? {
-            return Err(LoadError::WrittenSince(revision));
+            return Err(RestoreError::WrittenSince(revision));
         }
         return if revision < wanted.loaded_revision() {
-            Err(LoadError::SmallerSkip(revision))
+            Err(RestoreError::SmallerSkip(revision))
         } else {
             Ok(Start::Finished(revision))
         };
     }
 
     if revision > Revision::ZERO {
-        return Err(RestoreError::Refused(Refusal::NotEmpty { revision }).into());
+        return Err(RestoreError::Refused(Refusal::NotEmpty { revision }));
     }
     if wanted.revision > Revision::ZERO && found.is_some_and(|found| found.stage == Some(Stage::New)) {
         progress.warn(
@@ -89,54 +88,15 @@ pub(super) async fn begin(
     }
 
     let command = AdminCommand::BeginLoad(wanted);
-    let under_way = match progress.retry(|| client.administer(&command)).await {
-        Ok(()) => {
-            let lineage = own.map_or(wanted, |own| own.resumed_by(wanted));
-            return Ok(Start::Load { backup: wanted.checksum, lineage });
-        }
-        Err(RestoreError::Refused(Refusal::OtherBackup { backup })) => backup,
+    match progress.retry(|| client.administer(&command)).await {
+        Ok(()) => Ok(Start::Load(own.map_or(wanted, |own| own.resumed_by(wanted)))),
         Err(RestoreError::Refused(Refusal::Unsound)) => {
             progress.warn("below cluster version 4, client writes can interfere with a restore; keep applications stopped until it has finished");
-            id_under_way(client, id_of(wanted.checksum, wanted.skip), progress).await?
+            Ok(Start::Load(wanted))
         }
-        Err(error) => return Err(error.into()),
-    };
-
-    // A restore is in progress under the ID `under_way`. The skip can't be read back from that
-    // hash, so try the likely ones: no skip, this run's skip, and a recovery's skip. A match shows
-    // that the restore in progress is of this backup.
-    match [0, wanted.skip, RECOVERY_SKIP].into_iter().find(|skip| id_of(wanted.checksum, *skip) == under_way)
-    {
-        Some(skip) => {
-            let mut lineage = wanted;
-            lineage.skip = wanted.skip.max(skip);
-            Ok(Start::Load { backup: under_way, lineage })
+        Err(error @ RestoreError::Refused(Refusal::OtherBackup { .. })) => {
+            Err(recorded.map_or(error, RestoreError::OtherLineage))
         }
-        None => Err(recorded.map_or(
-            RestoreError::Refused(Refusal::OtherBackup { backup: under_way }).into(),
-            LoadError::OtherLineage,
-        )),
-    }
-}
-
-/// The id of a restore in a cluster that records no lineage.
-fn id_of(checksum: u64, skip: u64) -> u64 {
-    if skip == 0 { checksum } else { wire::hash_of(&(checksum, skip)) as u64 }
-}
-
-/// Returns the ID of the restore in progress, or `own` if there is none.
-///
-/// Old releases have no query for this. So the function tries to end the restore `own` at an
-/// impossible revision, which every release refuses. If another restore is in progress, the refusal
-/// has its ID.
-async fn id_under_way(
-    client: &Client,
-    own: u64,
-    progress: &mut Progress<impl Report>,
-) -> Result<u64, RestoreError> {
-    match progress.retry(|| client.restore_end(Revision(u64::MAX), own)).await {
-        Err(RestoreError::Refused(Refusal::OtherBackup { backup })) => Ok(backup),
-        Ok(_) | Err(RestoreError::Refused(Refusal::BadRevision)) => Ok(own),
         Err(error) => Err(error),
     }
 }

@@ -136,7 +136,10 @@ fn the_verdict_reports_how_many_more_acceptors_may_fail() {
         assert_eq!((status.acceptors.verdict().as_str(), status.acceptors.quorum), (expected, quorum));
     }
     let unformed = assessed(vec![Formation::Empty; 5]);
-    assert_eq!(unformed.acceptors.verdict(), "not formed: 5 of 5 acceptors wait for `synod admin form`");
+    assert_eq!(
+        unformed.acceptors.verdict(),
+        "not formed: 5 of 5 acceptors wait for `synod admin form` or `synod restore`"
+    );
     let strangers = assessed(vec![open(7), open(7), open(8), Formation::Empty]);
     assert_eq!(
         strangers.acceptors.verdict(),

@@ -16,9 +16,8 @@ use crate::backup::STDIO;
 use crate::exit::Exit;
 use crate::invocation::{Invocation, Source};
 
-const STAY_STOPPED: &str = "The old members must stay stopped, because a quorum of them would serve as a second cluster. If the \
-     new cluster uses an address of the cluster that this data came from, that cluster's members will stop, \
-     even in a test restore. The members of a cluster that was restored or recovered later keep running.";
+const STAY_STOPPED: &str = "The old members must stay stopped, because a quorum of them would serve as a second cluster. They \
+     stop by themselves only if they find the new cluster at the address of one of their members.";
 
 /// The flags of a recovery.
 #[derive(Debug, Args)]
@@ -41,10 +40,12 @@ pub(crate) struct Recover {
     /// as l1, or paths
     #[arg(long, value_name = "NAME|PATH", value_delimiter = ',')]
     without: Vec<String>,
-    /// Skip this many revisions, if that is more than the usual 1000000000000. If nothing is left
-    /// of a later cluster, give the number that its restore, recovery or forced start has named
+    /// Skip at least this many revisions. No revision is used twice even without this flag
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u64).range(..1 << 60))]
     bump_revision: u64,
+    /// Accept a file that is known to be incomplete as the only survivor, as `synod restore` does
+    #[arg(long)]
+    allow_incomplete: bool,
     /// Don't ask for confirmation. Without this flag or a terminal, only a report is printed
     #[arg(long)]
     yes: bool,
@@ -81,25 +82,18 @@ impl Recover {
             Rescue::check_destination(file)?;
         }
 
-        let mut options = ExamineOptions::default();
-        options.certain_only = self.certain_only;
-        options.without = self.without;
-        options.skipped_revisions = self.bump_revision;
-        let rescue = synod_recovery::examine_with(&invocation.cluster, &self.paths, options).await?;
+        let options = ExamineOptions {
+            certain_only: self.certain_only,
+            without: self.without,
+            skipped_revisions: self.bump_revision,
+            allows_incomplete: self.allow_incomplete,
+        };
+        let rescue = synod_recovery::examine(&invocation.cluster, &self.paths, options).await?;
 
         if is_piped {
             eprintln!("{}", rescue.full_report().trim_end());
         } else {
             crate::output::print_report(rescue.report());
-        }
-        if let Ok(Some(old)) =
-            tokio::time::timeout(invocation.deadline, rescue.still_serving(&invocation.cluster)).await
-        {
-            eprintln!(
-                "warning: cluster {old} is still serving, and needs no recovery. If the recovered \
-                 cluster uses the address of one of its members, those members will stop, and their \
-                 clients will move to the recovered cluster. Use other addresses for a test restore."
-            );
         }
 
         if is_piped {
@@ -135,7 +129,7 @@ impl Recover {
         }
 
         let (cluster, revision) =
-            rescue.restore((&new.cluster, &new.settings), &new.client(), |line| eprintln!("{line}")).await?;
+            rescue.restore(&new.client(), &new.settings, |line| eprintln!("{line}")).await?;
         eprintln!("recovered: cluster {cluster} accepts writes, starting at revision {revision}");
         Ok(Exit::Ok)
     }

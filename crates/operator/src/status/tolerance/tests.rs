@@ -152,7 +152,7 @@ fn the_verdict_says_why() {
             "..p--",
             "no quorum: 3 of 5 acceptors needed, 2 up; a3 hasn't joined the cluster, so it doesn't vote: run `synod admin form` to finish forming the cluster",
         ),
-        ("wwwww", "not formed: 5 of 5 acceptors wait for `synod admin form`"),
+        ("wwwww", "not formed: 5 of 5 acceptors wait for `synod admin form` or `synod restore`"),
     ] {
         assert_eq!(assessed(&five, acceptors, false).verdict(), expected);
     }
