@@ -43,7 +43,7 @@ use history_stream::HistoryStream;
 pub use keyless::KeylessState;
 #[doc(hidden)]
 pub use recovery::exact_moment;
-pub use recovery::{RecoveryWindow, recover_to, salvage, verify};
+pub use recovery::{RecoveryWindow, key_history, recover_to, salvage, verify};
 
 /// Time between two polls for new changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -135,6 +135,8 @@ struct Archiver<'a> {
     number: u64,
     /// All history before this position is durable in the archive.
     reached: Cell<HistoryPosition>,
+    /// The slot of the archive's last entry, which is compared with the cluster's after a restart.
+    last_entry: Cell<Option<Slot>>,
     /// The position of the last base that this incarnation has taken, and when it was whole.
     last_base: Cell<Option<(EntryOffset, Instant)>>,
     /// The position of a downloaded base, until a page that was fetched later has reached it.
@@ -162,10 +164,21 @@ pub async fn run(
     let cluster = file.with_cluster(&membership.cluster).into();
     let reached = HistoryPosition::after_slot(Slot::ZERO, Revision::ZERO).into();
     let id = membership.id;
+    let last_entry = Cell::new(None);
     let last_base = Cell::new(None);
     let unlinked_base = Cell::new(None);
-    let archiver =
-        Archiver { settings, client, cluster, id, number, reached, last_base, unlinked_base, report };
+    let archiver = Archiver {
+        settings,
+        client,
+        cluster,
+        id,
+        number,
+        reached,
+        last_entry,
+        last_base,
+        unlinked_base,
+        report,
+    };
 
     let mut learners = Source::new(file, Some(id));
     let mut located_at = None;
@@ -251,8 +264,8 @@ impl Archiver<'_> {
         }
     }
 
-    /// Asks each learner to retain the history that the archive still lacks. `located_at` is when
-    /// the members were discovered, unless a learner has failed since.
+    /// Asks each learner to retain the history from the archive's last entry on. `located_at` is
+    /// when the members were discovered, unless a learner has failed since.
     async fn pin_history(
         &self,
         learners: &mut Source,
@@ -266,7 +279,8 @@ impl Archiver<'_> {
             self.cluster.replace(learners.cluster().clone());
             *located_at = Some(Instant::now());
         }
-        let request = HistoryRequest::Hold { archive: self.number, slot: self.reached.get().spot.0 };
+        let slot = self.last_entry.get().unwrap_or(self.reached.get().spot.0);
+        let request = HistoryRequest::Hold { archive: self.number, slot };
         // A learner that is down gets the position in a later round.
         if !learners.broadcast(&mut HistoryFetch(request)).await {
             *located_at = None;

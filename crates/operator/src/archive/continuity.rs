@@ -12,7 +12,8 @@
 //! as in Raft's log matching. An entry includes the time of its slot in microseconds, which a
 //! second history won't repeat. A revert breaks all connections, so the comparison is repeated
 //! after each new connection. If the archive has no such entry, or the learners have discarded it,
-//! the keys, leases, users and roles are compared instead.
+//! the keys, leases, users and roles are compared instead. If that isn't possible either, the
+//! archiver leaves a gap and takes a new base, so that no restore can join the two parts.
 
 use std::path::PathBuf;
 
@@ -22,7 +23,7 @@ use synod_protocol::{Revision, Slot};
 use synod_store::history::{EntryOffset, Page, Replay};
 
 use super::files;
-use super::last_moment::{self, CompareError};
+use super::last_moment::{self, CompareError, Keys};
 use super::page_fetch::{PageFetch, page_of};
 use super::{ArchiveError, Archiver};
 use crate::backup::{StateFetch, StateFetchError};
@@ -42,6 +43,14 @@ enum Difference {
     Keys,
     #[error("at the slot where the archive ends, the cluster had different leases, users or roles")]
     LeasesOrRights,
+}
+
+/// The result of a comparison that has found no difference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Match {
+    Proven,
+    /// The learners have discarded what the archive ends with, or the archive is unreadable.
+    Unknown,
 }
 
 /// The checks that the cluster must pass before its data is added to the archive. Each check is
@@ -74,11 +83,15 @@ impl<'a> Continuity<'a> {
             }
             end = page.head.from.spot;
         }
-        Ok(Continuity { archiver, last_changes, compared_connections: 0 })
+
+        let mut continuity = Continuity { archiver, last_changes: None, compared_connections: 0 };
+        last_changes.iter().for_each(|page| continuity.on_archived(page));
+        Ok(continuity)
     }
 
     /// Records that `page`, which has entries, was appended to the archive.
     pub(super) fn on_archived(&mut self, page: &Page) {
+        self.archiver.last_entry.set(page.entries().last().map(|(position, _)| position.spot.0));
         self.last_changes = Some(page.clone());
     }
 
@@ -102,27 +115,30 @@ impl<'a> Continuity<'a> {
         &mut self,
         page: &Page,
         learners: &mut Source,
-    ) -> Result<(), ArchiveError> {
+    ) -> Result<Match, ArchiveError> {
         if page.head.from.revision != self.archiver.reached.get().revision {
             return Err(self.refuse(&Difference::Revision(page.head.from.revision)));
         }
         if learners.connections() != self.compared_connections {
-            self.check_last_entry(learners).await?;
+            if self.check_last_entry(learners).await? == Match::Unknown {
+                return Ok(Match::Unknown);
+            }
             self.trust(learners);
         }
-        Ok(())
+        Ok(Match::Proven)
     }
 
     /// Compares the cluster's keys with the archive's. Call this before adding a base that follows
     /// a gap, because no page connects that base with the archive's end.
     pub(super) async fn check_gap(&mut self) -> Result<(), ArchiveError> {
         self.last_changes = None;
+        self.archiver.last_entry.set(None);
         self.check_keys().await.map(drop)
     }
 
     /// Compares the archive's last entry with the cluster's. If either side lacks that entry,
     /// compares the states instead.
-    async fn check_last_entry(&self, learners: &mut Source) -> Result<(), ArchiveError> {
+    async fn check_last_entry(&self, learners: &mut Source) -> Result<Match, ArchiveError> {
         let Some((position, entry)) = self.last_changes.iter().flat_map(Page::entries).last() else {
             return self.check_state(learners).await;
         };
@@ -143,7 +159,7 @@ impl<'a> Continuity<'a> {
         };
         match rest.entries().next() {
             Some((next, _)) if next.spot < end => Err(self.refuse(&Difference::Entry(next.spot.0))),
-            Some(_) | None => Ok(()),
+            Some(_) | None => Ok(Match::Proven),
         }
     }
 
@@ -152,8 +168,8 @@ impl<'a> Continuity<'a> {
     /// The keys are compared at the archive's last revision. But the cluster can serve only its
     /// current leases, users and roles. So the archive's copy of those is first brought up to date,
     /// by replaying the cluster's later pages.
-    async fn check_state(&self, learners: &mut Source) -> Result<(), ArchiveError> {
-        let Some(replay) = self.check_keys().await? else { return Ok(()) };
+    async fn check_state(&self, learners: &mut Source) -> Result<Match, ArchiveError> {
+        let Some(replay) = self.check_keys().await? else { return Ok(Match::Unknown) };
         let state = async {
             StateFetch::begin(self.archiver.client, Consistency::Linearizable).await?.0.finish().await
         };
@@ -166,9 +182,7 @@ impl<'a> Continuity<'a> {
         let mut from = replay.reached.spot;
         let mut replay = replay.up_to_slot(state.slot);
         while from < end {
-            // The learners have discarded these changes, so give up the comparison. The archiver
-            // will find the same gap when it fetches the changes, and report it.
-            let Some(page) = fetch(from, end, learners).await? else { return Ok(()) };
+            let Some(page) = fetch(from, end, learners).await? else { return Ok(Match::Unknown) };
             from = page.head.to.spot;
             replay.push_page(page).map_err(|_| self.refuse(&Difference::LeasesOrRights))?;
             // Only leases, users and roles are compared here, so drop the changed keys to save
@@ -177,25 +191,20 @@ impl<'a> Continuity<'a> {
         }
 
         if last_moment::has_led_to(&replay, &state) {
-            Ok(())
+            Ok(Match::Proven)
         } else {
             Err(self.refuse(&Difference::LeasesOrRights))
         }
     }
 
     /// Fails if the keys at the archive's end differ from the cluster's. Otherwise returns the
-    /// archive's last leases, users and roles, or `None` if the archive has no base or can't be
-    /// read.
+    /// archive's last leases, users and roles, or `None` if not all keys could be compared.
     async fn check_keys(&self) -> Result<Option<Replay>, ArchiveError> {
-        match last_moment::with_same_keys(&self.archiver.settings.directory, self.archiver.client).await {
-            Ok(Some(rest)) => Ok(Some(rest)),
-            Ok(None) => Err(self.refuse(&Difference::Keys)),
-            Err(CompareError::Archive(ArchiveError::NoBase)) => Ok(None),
+        match last_moment::compare_keys(&self.archiver.settings.directory, self.archiver.client).await {
+            Ok(Keys::Same(rest)) => Ok(Some(*rest)),
+            Ok(Keys::Different) => Err(self.refuse(&Difference::Keys)),
+            Ok(Keys::Compacted) | Err(CompareError::Archive(ArchiveError::NoBase)) => Ok(None),
             Err(CompareError::Cluster(error)) => Err(error.into()),
-            // A part of the archive is unreadable. Keep archiving without the comparison. That is
-            // harmless, because no restore can replay past that part and reach the new changes.
-            // Stopping would be worse. The archive needs a new base, and a base is added only after
-            // the changes before it are archived.
             Err(error @ (CompareError::Archive(_) | CompareError::Base(_))) => {
                 (self.archiver.report)(&format!("can't compare the archive's end with the cluster: {error}"));
                 Ok(None)

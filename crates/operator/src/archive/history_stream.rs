@@ -21,7 +21,7 @@ use synod_protocol::metamorphic::Cap;
 use synod_store::history::{EntryOffset, Page};
 use tokio::time::{Instant, timeout};
 
-use super::continuity::Continuity;
+use super::continuity::{Continuity, Match};
 use super::files::{self, CHANGES, OPEN, STATE, failed};
 use super::keyless::KeylessFetcher;
 use super::page_fetch::{PageFetch, page_of};
@@ -172,7 +172,10 @@ impl<'a> HistoryStream<'a> {
                 self.continuity.trust(&self.learners);
                 has_new_base = false;
             }
-            self.continuity.check_page(&page, &mut self.learners).await?;
+            if self.continuity.check_page(&page, &mut self.learners).await? == Match::Unknown {
+                self.leave_gap("it can't be verified that the cluster still has the same history");
+                return Box::pin(self.catch_up(is_last)).await;
+            }
 
             // If the page reaches the slot of the linearizable read, the archive has every write
             // that was acknowledged before that read began. Record this time at the page's end.
@@ -253,14 +256,21 @@ impl<'a> HistoryStream<'a> {
             || count > 0
                 && self.compacted_since.get_or_insert_with(Instant::now).elapsed() > ABSENT_LEARNER_TIMEOUT
         {
-            (self.needs_base, self.has_reported_start, self.compacted_since) = (true, false, None);
-            let revision = self.archiver.reached.get().revision;
-            (self.archiver.report)(&format!(
-                "the archive will have a gap, because no learner has the changes after revision {revision}; taking a \
-                 new base backup. If all hosts were rolled back in the meantime, that backup belongs to another \
-                 history"
-            ));
+            self.leave_gap("no learner has the next changes");
         }
+    }
+
+    /// Schedules a base that doesn't continue the archived changes.
+    fn leave_gap(&mut self, why: &str) {
+        self.needs_base = true;
+        self.has_reported_start = false;
+        self.compacted_since = None;
+
+        let revision = self.archiver.reached.get().revision;
+        (self.archiver.report)(&format!(
+            "the archive will have a gap after revision {revision}, because {why}; taking a new base backup. If \
+             all hosts were rolled back in the meantime, that backup belongs to another history"
+        ));
     }
 
     fn append(&mut self, page: &Page) -> Result<(), ArchiveError> {

@@ -28,12 +28,17 @@ pub(super) enum CompareError {
     Base(#[from] ReadError),
 }
 
-/// Compares the keys of the archive's newest state with the cluster's keys at the same revision. If
-/// they match, returns that state without its keys. Returns `None` if they differ.
-pub(super) async fn with_same_keys(
-    directory: &Path,
-    client: &Client,
-) -> Result<Option<Replay>, CompareError> {
+/// The result of comparing the keys.
+pub(super) enum Keys {
+    /// They match. This is the archive's newest state, without its keys.
+    Same(Box<Replay>),
+    Different,
+    /// The cluster has compacted that revision. The keys that haven't changed since then match.
+    Compacted,
+}
+
+/// Compares the keys of the archive's newest state with the cluster's keys at the same revision.
+pub(super) async fn compare_keys(directory: &Path, client: &Client) -> Result<Keys, CompareError> {
     let (base, replay) = recover_to(directory, RecoveryTarget::Latest)?;
     let revision = replay.reached.revision;
     let keyless =
@@ -47,7 +52,7 @@ pub(super) async fn with_same_keys(
     let (mut list, is_complete) = match all().at(revision).limit(1).next().await {
         Ok(_) => (all().at(revision), true),
         Err(CallError::Failed(Failure::Compacted { .. })) => (all(), false),
-        Err(CallError::Failed(Failure::Future)) => return Ok(None),
+        Err(CallError::Failed(Failure::Future)) => return Ok(Keys::Different),
         Err(error) => return Err(error.into()),
     };
 
@@ -60,12 +65,14 @@ pub(super) async fn with_same_keys(
             own = archived.next()?;
         }
         if own != Some((found.key, found.record)) {
-            return Ok(None);
+            return Ok(Keys::Different);
         }
     }
 
-    let has_more = is_complete && archived.next()?.is_some();
-    Ok((!has_more).then_some(keyless))
+    if !is_complete {
+        return Ok(Keys::Compacted);
+    }
+    Ok(if archived.next()?.is_some() { Keys::Different } else { Keys::Same(keyless.into()) })
 }
 
 /// Whether `replay` has the same leases, users and roles as `state`.

@@ -8,8 +8,9 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use synod_protocol::Slot;
-use synod_store::history::{HistoryPosition, RecoveryTarget, Replay};
+use synod_protocol::message::WatchEvent;
+use synod_protocol::{Revision, Slot};
+use synod_store::history::{HistoryEntry, HistoryPosition, RecoveryTarget, Replay};
 
 use super::ArchiveError;
 use super::files::{self, Files, failed};
@@ -155,6 +156,40 @@ fn replay_pages(files: &Files, replay: &mut Replay) -> Result<(), ArchiveError> 
         damage.map_or(Ok(()), Err)?;
     }
     Ok(())
+}
+
+/// Calls `on_event` for each archived change of `key`, oldest first, with the time of the change in
+/// microseconds since 1970. Returns the revisions after which changes are missing.
+pub fn key_history(
+    directory: &Path,
+    key: &[u8],
+    mut on_event: impl FnMut(u64, WatchEvent),
+) -> Result<Vec<Revision>, ArchiveError> {
+    let files = Files::list(directory, None)?;
+    let ((first, _), (last, _)) = files.bases.first().zip(files.bases.last()).ok_or(ArchiveError::NoBase)?;
+
+    let mut end = *first;
+    let mut gaps = Vec::new();
+    for (_, path) in &files.changes[files.first_after(end)..] {
+        let (pages, damage) = files::pages(path)?;
+        damage.map_or(Ok(()), Err)?;
+        for page in pages {
+            if !is_continued(end, page.head.from) {
+                gaps.push(end.revision);
+            }
+            for (position, entry) in page.entries().filter(|(position, _)| position.spot >= end.spot) {
+                if let HistoryEntry::Change(change) = entry
+                    && change.key == key
+                {
+                    on_event(position.time_us, change.to_event());
+                }
+            }
+            end = std::cmp::max_by_key(end, page.head.to, |end| end.spot);
+        }
+    }
+
+    gaps.extend((!is_continued(end, *last)).then_some(end.revision));
+    Ok(gaps)
 }
 
 /// A part of an archive that has no gaps.
