@@ -19,7 +19,7 @@ use synod_console::{Output, Shutdown, eprintln, println};
 use synod_operator::archive::{ArchiveError, Moment, Replay, recover_to};
 use synod_operator::backup::{self, BackupInfo, Reader, Target, Verified};
 use synod_operator::history::slot_time;
-use synod_operator::restore::{self, LoadOptions, RestoreOptions};
+use synod_operator::restore::{self, Plan};
 use synod_protocol::message::{KeyRange, KeyValue};
 use synod_protocol::{Revision, Slot};
 
@@ -46,7 +46,7 @@ pub(crate) struct Backup {
     #[arg(long)]
     force: bool,
     /// Treat FILE as a directory: write a backup with a new name into it, verify it, and then
-    /// delete all but the newest N. A backup with a higher revision than the cluster's is kept
+    /// delete all but the newest N. Backups of an unrelated cluster are kept
     #[arg(long, value_name = "N", conflicts_with = "force", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Back up the newest state of all learners that answer, and say how old it is: needs no
@@ -62,13 +62,14 @@ pub(crate) struct Backup {
 ///
 /// Start the processes with empty data directories: the command forms the cluster itself. If it is
 /// already formed, it must never have been written to. The whole file is verified before anything
-/// is sent. Every key keeps its revisions and its version. If the restore is interrupted, run it
-/// again with the same file to resume. Until it has finished, the cluster serves no clients, and
-/// no other backup can be restored into it.
+/// is sent. Every key keeps its revisions and its version, and new writes get higher revisions
+/// than any earlier cluster has used. Old members stop if they find the new cluster at a member's
+/// address. If the restore is interrupted, run it again with the same file to resume. Until it has
+/// finished, the cluster serves no clients, and no other backup can be restored into it.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// A backup or etcd snapshot, optionally compressed with gzip; an archive's directory; or -
-    /// for standard input. A pipe is first copied to TMPDIR
+    /// A backup or etcd snapshot, optionally compressed with gzip; the directory of an archive or
+    /// of `backup --keep`; or - for standard input. A pipe is first copied to TMPDIR
     file: PathBuf,
     /// The recovery target in an archive: a revision, or a time such as '2026-12-24 09:30' in this
     /// host's time zone. By default, the archive's end. etcd's clients see each revision one
@@ -79,10 +80,14 @@ pub(crate) struct Restore {
     /// live
     #[arg(long)]
     without_leases: bool,
-    /// Skip this many revisions, so that no revision of the old cluster is reused: 2000000000000,
-    /// or more if a restore, recovery or forced start since the backup has named a larger number
-    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..1 << 60))]
-    bump_revision: u64,
+    /// Skip at least this many revisions. No revision is used twice even without this flag. 0 keeps
+    /// the backup's numbering, which is safe only if nobody has written since it was made
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..1 << 60))]
+    bump_revision: Option<u64>,
+    /// Accept a file that is known to be incomplete: an etcd member's database, a stale snapshot,
+    /// or one with etcd's CORRUPT alarm
+    #[arg(long)]
+    allow_incomplete: bool,
     /// Output format
     #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
     output: Format,
@@ -91,7 +96,8 @@ pub(crate) struct Restore {
 /// Verify the integrity of a backup or an archive; needs no cluster
 #[derive(Debug, Args)]
 pub(crate) struct VerifyBackup {
-    /// The backup, an archive's directory, a snapshot of etcd, or - for standard input
+    /// A backup or etcd snapshot, the directory of an archive or of `backup --keep`, or - for
+    /// standard input
     file: PathBuf,
     /// Output format
     #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
@@ -214,12 +220,13 @@ fn open(file: &Path) -> anyhow::Result<File> {
     opened.with_context(|| format!("{} can't be opened", name(file, "standard input")))
 }
 
-/// Opens a backup file, or the archive in the directory `path`. For an archive, `at` is the
-/// revision or time to restore, and defaults to the archive's end. The result is then a base backup
-/// from the archive, and the changes that lead from that backup to `at`.
+/// Opens a backup file, the newest backup in a directory of `--keep`, or an archive. For an
+/// archive, `at` is the revision or time to restore, and defaults to the archive's end. The result
+/// is then a base backup from the archive, and the changes that lead from that backup to `at`.
 fn open_at(path: &Path, at: Option<Moment>) -> anyhow::Result<(File, Option<Replay>)> {
-    if !path.is_dir() {
-        let file = open(path)?;
+    let newest = series::newest_in(path);
+    if newest.is_some() || !path.is_dir() {
+        let file = open(newest.as_deref().unwrap_or(path))?;
         ensure!(
             at.is_none(),
             Usage(
@@ -293,18 +300,16 @@ impl Restore {
             );
         }
 
-        let mut wanted = LoadOptions::default();
-        wanted.settings = invocation.file.is_some().then(|| invocation.settings.clone());
-        wanted.reported_predecessors = synod_recovery::read_predecessors(&self.file);
-        wanted.restore = RestoreOptions {
+        let plan = Plan {
             replay,
             without_leases: self.without_leases,
-            skipped_revisions: self.bump_revision,
+            bump: self.bump_revision,
+            allows_incomplete: self.allow_incomplete,
+            settings: invocation.settings.clone(),
+            ancestry: synod_recovery::read_ancestry(&self.file),
+            ..Plan::default()
         };
-
-        let client = invocation.client();
-        let report = |line: &str| eprintln!("{line}");
-        let ended = restore::load(&client, &invocation.cluster.limits, file, wanted, report).await;
+        let ended = restore::load(&invocation.client(), file, plan, |line: &str| eprintln!("{line}")).await;
         let loaded = ended.with_context(|| format!("{name} wasn't restored"))?;
 
         let summary = loaded.backup.summary;
@@ -327,11 +332,27 @@ impl Restore {
 
 impl VerifyBackup {
     pub(crate) fn run(self) -> anyhow::Result<Exit> {
-        if self.file.is_dir() {
+        if !self.file.is_dir() {
+            return self.verify(&self.file).map(|()| Exit::Ok);
+        }
+        let backups = series::backups_in(&self.file);
+        if backups.is_empty() {
             return archive::verify(&self.file, self.output);
         }
 
-        let (file, name) = (open(&self.file)?, name(&self.file, "standard input"));
+        // One corrupt file must not hide which of the others are intact.
+        let mut exit = Exit::Ok;
+        for error in backups.iter().filter_map(|path| self.verify(path).err()) {
+            eprintln!("synod: {error:#}");
+            exit = Exit::Failed;
+        }
+        series::check_latest(&self.file)?;
+        Ok(exit)
+    }
+
+    fn verify(&self, path: &Path) -> anyhow::Result<()> {
+        let name = name(path, "standard input");
+        let file = open(path)?;
         let mut reader = Reader::of_file(file).with_context(|| name.clone())?;
         while reader.records().with_context(|| name.clone())?.is_some() {}
         for note in reader.notes() {
@@ -346,7 +367,7 @@ impl VerifyBackup {
             "{name}: sound: slot {}, {} keys, {bytes} bytes, revision {}, checksum {checksum:016x}",
             summary.applied, summary.keys, summary.revision
         );
-        self.output.result(&object(&self.file, &BackupInfo { summary, bytes, checksum }), text);
-        Ok(Exit::Ok)
+        self.output.result(&object(path, &BackupInfo { summary, bytes, checksum }), text);
+        Ok(())
     }
 }

@@ -324,6 +324,7 @@ impl Command {
             Command::Get(get) => get.run_offline(is_script),
             Command::List(list) => list.run_offline(),
             Command::Du(du) => du.run_offline(),
+            Command::Log(log) => log.run_offline(),
             _ => Ok(None),
         }
     }

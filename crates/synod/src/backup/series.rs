@@ -1,6 +1,7 @@
 //! `synod backup --keep`: maintains a directory with the most recent backups, for scheduled jobs
 //! such as systemd timers and Kubernetes CronJobs.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, symlink};
@@ -10,7 +11,8 @@ use anyhow::{Context, bail};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use synod_console::eprintln;
-use synod_operator::backup::verify;
+use synod_operator::backup::{Reader, verify};
+use synod_protocol::ClusterId;
 
 /// The file name of a new backup until it has been verified. The names of partly written backups
 /// also begin with this string.
@@ -62,7 +64,7 @@ impl Series {
 
         let series = Series { directory: directory.into(), _lock: lock };
         for name in file_names(directory)?.iter().filter(|name| name.starts_with(UNVERIFIED)) {
-            series.remove(name)?;
+            remove(&directory.join(name))?;
         }
         Ok(series)
     }
@@ -73,8 +75,7 @@ impl Series {
     }
 
     /// Verifies the new backup and gives it its final name. Only then are all but the newest `keep`
-    /// backups deleted. A backup with a higher revision than the new one is always kept. Returns
-    /// the new backup's path.
+    /// backups deleted. Returns the new backup's path.
     pub(super) fn finish(self, keep: usize) -> anyhow::Result<PathBuf> {
         let verified = verify(File::open(self.unverified())?)
             .context("cannot read the new backup back from the disk, so no older backup was deleted")?;
@@ -91,7 +92,7 @@ impl Series {
         fs::rename(self.unverified(), &path)?;
         let linked = self.link_latest(&name);
         synod_operator::backup::sync_directory(&self.directory)?;
-        self.prune(&name, revision, keep)?;
+        self.prune(&path, keep)?;
 
         let latest = self.directory.join(LATEST);
         match linked {
@@ -120,54 +121,102 @@ impl Series {
         fs::rename(self.unverified(), latest)
     }
 
-    fn prune(&self, newest: &str, newest_revision: u64, keep: usize) -> anyhow::Result<()> {
-        let others = file_names(&self.directory)?.into_iter().filter(|name| name != newest);
-        let mut others = Vec::from_iter(others.filter_map(|name| Some((parse_name(&name)?, name))));
-        others.sort();
+    /// Deletes all but `keep` backups of the cluster that `newest` comes from, and of the clusters
+    /// from which that one descends. Any other backup may be the only remaining copy of its data.
+    fn prune(&self, newest: &Path, keep: usize) -> anyhow::Result<()> {
+        let own = Header::read(newest).context("cannot read the new backup back from the disk")?;
+        let mut family = BTreeSet::from([own.cluster]);
+        family.extend(own.source.map(Some));
 
-        for (age, ((_, revision), name)) in (1..).zip(others.iter().rev()) {
-            // Never delete a backup that has a higher revision than the new one. The cluster may
-            // have lost its data, and that backup may be the only remaining copy.
-            if *revision > newest_revision {
-                eprintln!(
-                    "warning: keeping the backup {name}, whose revision is higher than the cluster's; \
-                     delete it if you don't need it"
-                );
-            } else if age >= keep {
-                self.remove(name)?;
-            }
+        // A cluster's backups are newer than those of its source, so the family is known in time.
+        let mut kept = 1;
+        for path in backups_in(&self.directory).iter().rev().filter(|path| *path != newest) {
+            let why = match Header::read(path) {
+                None => "which can't be read",
+                Some(other) if !family.contains(&other.cluster) => "which comes from another cluster",
+                Some(other) if other.revision > own.revision => "whose revision is higher than the cluster's",
+                Some(other) => {
+                    family.extend(other.source.map(Some));
+                    kept += 1;
+                    if kept > keep {
+                        remove(path)?;
+                    }
+                    continue;
+                }
+            };
+            eprintln!(
+                "warning: keeping the backup {}, {why}; delete it if you don't need it",
+                path.display()
+            );
         }
         Ok(())
     }
+}
 
-    fn remove(&self, name: &str) -> anyhow::Result<()> {
-        let path = self.directory.join(name);
-        fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))
+fn remove(path: &Path) -> anyhow::Result<()> {
+    fs::remove_file(path).with_context(|| format!("cannot delete {}", path.display()))
+}
+
+/// Where a backup comes from.
+struct Header {
+    /// The low 32 bits of the cluster's ID, which backups record from cluster version 3 on.
+    cluster: Option<u32>,
+    /// The same for the cluster from which that one was loaded.
+    source: Option<u32>,
+    /// Whether the cluster was loaded at all, instead of beginning empty.
+    is_restored: bool,
+    revision: u64,
+}
+
+impl Header {
+    fn read(path: &Path) -> Option<Header> {
+        let (_, revision) = parse_name(path)?;
+        let mut reader = Reader::open(path).ok()?;
+        while reader.records().ok()?.is_some_and(|records| records.is_empty()) {}
+
+        let source = reader.lineage().and_then(|lineage| lineage.source).map(|ClusterId(id)| id as u32);
+        Some(Header { cluster: reader.origin().cluster, source, is_restored: reader.is_restored(), revision })
     }
 }
 
-/// Fails if `path` is the link `latest.backup`, and an older backup in the same directory has a
-/// higher revision than the link's target.
-///
-/// In that case, the cluster has either lost its data or been rolled back on purpose. Only the user
-/// knows which backup should be restored.
-pub(super) fn check_latest(path: &Path) -> anyhow::Result<()> {
-    if !path.ends_with(LATEST) {
-        return Ok(());
-    }
-    let Ok(newest) = fs::read_link(path) else { return Ok(()) };
-    let newest = newest.to_string_lossy();
-    let Some((time, revision)) = parse_name(&newest) else { return Ok(()) };
+/// The backups that `--keep` has written into `directory`, the oldest first. There are none if it
+/// isn't a directory that can be listed.
+pub(super) fn backups_in(directory: &Path) -> Vec<PathBuf> {
+    let paths = file_names(directory).unwrap_or_default().into_iter().map(|name| directory.join(name));
+    let mut backups = Vec::from_iter(paths.filter(|path| parse_name(path).is_some()));
+    backups.sort_by_key(|path| parse_name(path));
+    backups
+}
 
-    // A directory that can't be listed must not prevent a restore.
-    let names = file_names(&path.with_file_name(".")).unwrap_or_default();
-    let backups = names.iter().filter_map(|name| Some((parse_name(name)?, name)));
-    let ahead = backups.filter(|((made, reached), _)| *made <= time && *reached > revision);
-    if let Some((_, older)) = ahead.max() {
+/// The backup that `--keep` wrote last into `directory`. A copy of the directory may lack the link.
+pub(super) fn newest_in(directory: &Path) -> Option<PathBuf> {
+    let mut backups = backups_in(directory);
+    let linked = fs::read_link(directory.join(LATEST)).ok().map(|name| directory.join(name));
+    linked.filter(|path| backups.contains(path)).or_else(|| backups.pop())
+}
+
+/// Fails if `path` stands for the newest backup of a directory, and an older backup there may have
+/// data that the cluster has lost since. Only the user knows which of them should be restored.
+pub(super) fn check_latest(path: &Path) -> anyhow::Result<()> {
+    let is_link = path.ends_with(LATEST) && path.is_symlink();
+    let directory = if is_link { path.with_file_name(".") } else { path.into() };
+    let Some(newest) = newest_in(&directory) else { return Ok(()) };
+    let Some(own) = Header::read(&newest) else { return Ok(()) };
+
+    for older in backups_in(&directory).iter().rev() {
+        let why = match Header::read(older) {
+            Some(other) if other.revision > own.revision => "has a higher revision",
+            Some(Header { cluster: cluster @ Some(_), .. }) if cluster != own.cluster && !own.is_restored => {
+                "comes from another cluster"
+            }
+            Some(_) | None => continue,
+        };
         bail!(
-            "{LATEST} points to {newest}, but the older backup {older} has a higher revision, so the \
-             cluster may have lost data between them; nothing was done\n\
-             hint: give the name of the file that you want to restore"
+            "the newest backup is {}, but the older backup {} {why}, so the cluster may have lost its data \
+             between them\n\
+             hint: give the name of the file that you want, or move the other backups away",
+            newest.display(),
+            older.display()
         );
     }
     Ok(())
@@ -179,7 +228,8 @@ fn file_names(directory: &Path) -> io::Result<Vec<String>> {
 
 /// Parses the time and the revision from a backup's file name. Returns `None` for other files,
 /// which are never deleted.
-fn parse_name(name: &str) -> Option<(DateTime, u64)> {
+fn parse_name(path: &Path) -> Option<(DateTime, u64)> {
+    let name = path.file_name()?.to_str()?;
     let (time, revision) = name.strip_prefix("synod-")?.strip_suffix(".backup")?.split_once("-r")?;
     Some((DateTime::strptime(TIME_FORMAT, time).ok()?, revision.parse().ok()?))
 }

@@ -1,16 +1,19 @@
 //! `synod log`: the MVCC history of one key.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 use synod_client::{Consistency, ReadResult, Record, WatchEvent};
 use synod_console::eprintln;
-use synod_operator::{history, text};
+use synod_operator::{archive, history, text};
 use synod_protocol::Revision;
+use synod_protocol::message::KeyRange;
 
-use crate::exit::Exit;
+use crate::exit::{Exit, Usage};
 use crate::input::recovery_target;
 use crate::invocation::Invocation;
 use crate::output::{self, Format};
@@ -26,6 +29,9 @@ pub(crate) struct Log {
     /// Maximum number of revisions
     #[arg(long, short = 'n', value_name = "N", default_value_t = usize::MAX, hide_default_value = true)]
     limit: usize,
+    /// Read an archive's directory, which reaches further back; needs no cluster
+    #[arg(long, value_name = "DIR")]
+    backup: Option<PathBuf>,
     /// Output format
     #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
     output: Format,
@@ -43,18 +49,59 @@ impl Log {
         };
         let forgotten = history::key_history(&invocation.cluster, &key, revision, on_item).await?;
         begin_after(&mut changes, forgotten, key, record);
-        changes
-            .iter()
-            .take(self.limit)
-            .for_each(|(time_us, event)| self.print(recovery_target::show(*time_us), event));
+        let exit = self.print_all(&changes);
         if forgotten > Revision::ZERO && changes.len() <= self.limit {
             eprintln!("changes up to revision {forgotten} are no longer in the history");
         }
+        Ok(exit)
+    }
+
+    /// Runs the command if it reads an archive. Otherwise, returns `None`.
+    pub(crate) fn run_offline(&self) -> anyhow::Result<Option<Exit>> {
+        let Some(directory) = &self.backup else { return Ok(None) };
+        ensure!(
+            !directory.is_file(),
+            Usage(
+                "a backup has no history\n\
+                 hint: give the directory that `synod archive` writes, or use `synod get --backup`"
+                    .into()
+            )
+        );
+
+        let key = Bytes::from(text::unescape(&self.key)?);
+        let mut changes = VecDeque::new();
+        let on_item = |time_us, event: WatchEvent| {
+            changes.truncate(self.limit);
+            changes.push_front((time_us, event));
+        };
+        let gaps = archive::key_history(directory, &key, on_item);
+        let gaps = gaps.with_context(|| directory.display().to_string())?;
+
+        let mut record = None;
+        if changes.is_empty() {
+            crate::backup::read(directory, None, &KeyRange::one(key.clone()), |found| {
+                record = Some(found.record);
+                Ok(())
+            })?;
+        }
+        begin_after(&mut changes, Revision::ZERO, key, record);
+
+        let exit = self.print_all(&changes);
+        for revision in gaps {
+            eprintln!("the archive has a gap after revision {revision}, so changes may be missing");
+        }
+        Ok(Some(exit))
+    }
+
+    fn print_all(&self, changes: &VecDeque<(u64, WatchEvent)>) -> Exit {
+        for (time_us, event) in changes.iter().take(self.limit) {
+            self.print(recovery_target::show(*time_us), event);
+        }
         if changes.is_empty() {
             eprintln!("not found");
-            return Ok(Exit::Failed);
+            return Exit::Failed;
         }
-        Ok(Exit::Ok)
+        Exit::Ok
     }
 
     fn print(&self, time: Option<String>, WatchEvent { revision, key, after, .. }: &WatchEvent) {
