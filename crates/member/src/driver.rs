@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_daemon::Failure;
 use tokio::time::{Instant, sleep};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::composition::{Calls, Composition, Stop, is_unattended};
 use crate::from_file::{FileServer, HostRoles, RoleFinder, ServerPlan};
@@ -21,7 +21,7 @@ use crate::like_etcd::home::Stage;
 use crate::like_etcd::{Member, MemberConfig};
 pub use crate::machine::Removed;
 use crate::machine::{Action, End, Event, Machine, Reason, Task};
-use crate::wait::Waiting;
+use crate::wait::{QUORUM_WAIT, Waiting};
 
 /// How long the other initial members may take to answer when a cluster is being restored. Members
 /// that take longer are logged as missing.
@@ -324,6 +324,17 @@ async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
             // and then send the last roster to the acceptors again.
             let settled = registry.within(limit, 4, Box::pin(registry.settled())).await;
             Event::Settled(settled.map(|_| registry.known()))
+        }
+        (Task::AwaitQuorum, Server::Flags(member)) => {
+            let registry = &member.roles().registry;
+            if registry.within(QUORUM_WAIT, 4, Box::pin(registry.settled())).await.is_some() {
+                warn!(
+                    hint = "remove the flag: it drops the other members if a later start finds no quorum",
+                    "ignoring --force-new-cluster, because an earlier start had it too, and the cluster has a quorum"
+                );
+                return Ok(None);
+            }
+            Event::NoQuorum
         }
         (Task::AwaitForgotten, Server::Flags(member)) => {
             Box::pin(calls().until_forgotten(&member.roles().registry)).await;

@@ -51,7 +51,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::Result;
-use synod_operator::bootstrap::{Descent, UnattendedFormation};
+use synod_operator::bootstrap::UnattendedFormation;
 use synod_protocol::{AcceptorId, LearnerId};
 use tokio::sync::OnceCell;
 use tracing::warn;
@@ -295,12 +295,8 @@ impl<'a> Member<'a> {
                 formation: record.formation.into(),
                 only: Some(AcceptorId(record.number)),
                 annotation: Some(record.known.list.annotation()),
-                is_for_load: record.source.is_some(),
-                descent: Descent {
-                    replaces: self.source.get().and_then(Source::replaces),
-                    predecessors: record.predecessors.clone(),
-                    sources: record.sources.clone(),
-                },
+                is_for_load: record.source.is_some() || self.config.awaits_restore,
+                descent: self.source.get().map(|source| source.descent(record)).unwrap_or_default(),
             };
         }
         founder

@@ -36,28 +36,27 @@
 //! that the current state doesn't expect comes from an action of an earlier state, and is dropped.
 
 mod healing;
+mod interface;
 mod reason;
 mod rejoin;
 
 use std::time::Duration;
 
 use synod_daemon::RoleStop;
-use synod_operator::membership::Obstacle;
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::Formation;
-use synod_protocol::{DiskId, HaltCause, NodeId};
+use synod_protocol::{HaltCause, NodeId};
 use tracing::{info, warn};
 
-use crate::composition::{Claim, Founding, Twin};
-use crate::healing::Finding;
-use crate::healing::directory::Label;
-use crate::like_etcd::decision::{Chore, Decision, Found, Intent, Refusal, decide};
+use crate::composition::{Claim, Founding};
+use crate::like_etcd::decision::{Decision, Found, Intent, Refusal, decide};
 use crate::like_etcd::home::Home;
 use crate::like_etcd::load::Source;
 use crate::like_etcd::{Origin, Started};
 use crate::member_list::{Entry, Known, Report};
 use crate::wait::{ACCEPTOR_TIMEOUT, QUORUM_WAIT, Wait};
 use healing::{Healing, Step};
+pub(crate) use interface::{Action, End, Event, Task};
 pub(crate) use reason::Reason;
 pub use reason::Removed;
 use reason::{Loss, Others};
@@ -69,128 +68,6 @@ const ACCEPTOR_WAIT: Duration = Duration::from_secs(5);
 /// How long a member stays up after it has found that the initial members disagree about the new
 /// cluster. This gives the other members time to find the disagreement too.
 const LINGER_TIME: Duration = Duration::from_secs(2);
-
-/// An input of the state machine, usually the result of a task.
-#[derive(Debug)]
-pub(crate) enum Event {
-    /// The server starts or restarts. No role is running.
-    Begin,
-    /// The data directory was read.
-    Found(Found),
-    /// The data directory was mounted, replaced or restored since the server read it.
-    DirectoryChanged,
-    /// A member from `--initial-cluster` has reported its cluster. The string is its address.
-    Seed(String, Report),
-    /// A task can't make further progress yet, for this reason.
-    Blocked(Wait),
-    /// The roles have started. In etcd mode, only the acceptor runs at first.
-    Started(Started),
-    Surveyed(Founding),
-    /// The result of [`Task::Count`].
-    Counted {
-        all_answer: bool,
-    },
-    /// A running cluster has connected to this empty server, and regards it as one of its members.
-    Claimed(Box<Claim>),
-    Loaded,
-    /// The newest known member list, and the state of this member's acceptor if it answered.
-    Listed(Known, Option<Formation>),
-    /// The member list that a quorum has confirmed, or `None` after a timeout.
-    Settled(Option<Known>),
-    /// This server's cluster has turned out to be an accidental second cluster.
-    Twin(Box<Twin>),
-    /// A peer has connected with a much newer roster, which proves that this sole voter's directory
-    /// is outdated.
-    Forgotten,
-    /// The server at this address has taken over all of this server's roles.
-    Replaced(String),
-    RoleStopped(RoleStop),
-    Examined(Finding),
-    /// The other acceptors have reported which disk the roster lists for this server's acceptor.
-    Confirmed(Result<DiskId, Obstacle>),
-    /// The stopped acceptor's directory was renamed, and an empty acceptor is starting.
-    SetAside,
-    CannotHeal(String),
-    Timer,
-}
-
-/// An output of the state machine, which the driver carries out.
-#[derive(Debug)]
-pub(crate) enum Action {
-    Do(Task),
-    /// Logs the reason occasionally, and yields an [`Event::Timer`] after a pause.
-    Wait(Wait),
-    /// Cancels all running tasks. The roles keep running.
-    Cancel,
-    /// Cancels all running tasks, and stops the roles.
-    End(End),
-}
-
-/// An I/O operation that the driver runs for the state machine.
-#[derive(Debug)]
-pub(crate) enum Task {
-    /// Makes the given change to the data directory, if any, and then reads the directory.
-    Observe(Option<Chore>),
-    /// Asks the members of `--initial-cluster` for their cluster. The argument is this member's
-    /// directory, or `None` for a member that joins without data.
-    AskSeeds(Option<Box<Home>>),
-    /// Starts the roles, or only the acceptor in etcd mode. The argument is `None` for a server
-    /// with a cluster file.
-    Start(Option<Origin>),
-    /// Logs the initial members that don't answer promptly.
-    CallRoll,
-    /// Finds out whether all initial members answer that they are empty.
-    Count,
-    /// Determines the progress of the formation.
-    Survey,
-    /// Saves in the home that the other members run a cluster without this member's disk.
-    NoteLeftOut,
-    /// Takes the next step of the formation.
-    Form,
-    Load,
-    Serve,
-    /// Starts the member's proposer, unless it is running already.
-    Propose,
-    /// Reads the member list. First waits until the roster's number differs from the given one, or
-    /// until a timeout expires.
-    Look(Option<u64>),
-    /// Waits for a quorum to confirm the member list. Slow disks extend the given timeout.
-    Settle(Duration),
-    /// Makes all roles ask their peers for the current roster.
-    LookAround,
-    Sleep(Duration),
-    /// Runs the background work for peers: access control at the peer port, and the tracking of
-    /// members that have moved. Also checks the member record for corruption.
-    TendPeers,
-    AwaitClaim,
-    AwaitTwin,
-    AwaitForgotten,
-    AwaitReplacement,
-    AwaitRoleStop,
-    /// Examines this server's acceptor and its directory.
-    Examine,
-    /// Asks the other acceptors which disk the roster lists for this server's acceptor.
-    Confirm,
-    /// Renames the directory of the stopped acceptor, and starts an empty acceptor that will
-    /// replace the given disk.
-    SetAside(Label, DiskId),
-    /// Asks the leader to replace the disk that `Confirm` has returned with the acceptor's new
-    /// disk.
-    Replace,
-}
-
-/// Why the roles are stopped.
-#[derive(Debug)]
-pub(crate) enum End {
-    /// The new home has been loaded completely, and the server starts again.
-    Loaded,
-    /// The server starts again, either to apply `--force-new-cluster` or to rejoin its cluster.
-    Retry,
-    /// The data directory has changed, and the server starts again with the new contents.
-    Reopen,
-    /// The server exits.
-    Stop(Box<Reason>),
-}
 
 #[derive(Debug)]
 enum State {
@@ -339,6 +216,7 @@ impl Machine {
             (Forming(_) | Healing(_) | Serving, Event::Replaced(address)) => {
                 self.stop(Reason::Replaced(address))
             }
+            (Healing(_) | Serving, Event::NoQuorum) => self.force(),
             (Listening | Serving, Event::Forgotten) => self.stop(Reason::Outdated(self.own())),
             (Forming(_) | Listening | Healing(_) | Serving, Event::Twin(twin)) => {
                 self.stop(Reason::twin(&twin, self.roles.home.as_ref().map(|home| home.record.own())))
@@ -367,7 +245,7 @@ impl Machine {
         };
 
         if let (Origin::Load(..), Some(intent)) = (&origin, &mut self.intent) {
-            intent.has_lost_vote = false;
+            intent.lacks_quorum = false;
         }
         self.enter(State::Starting, Task::Start(Some(origin)))
     }
@@ -482,6 +360,11 @@ impl Machine {
             Some(_) if is_load => tasks([Task::TendPeers, Task::CallRoll]),
             Some(_) => tasks([Task::TendPeers, Task::AwaitForgotten, Task::AwaitTwin]),
         };
+
+        let has_voting_peers = |home: &Home| !is_load && !home.record.is_sole_voter();
+        if home.as_ref().is_some_and(|home| has_voting_peers(home) && self.intent().defers_force(home)) {
+            actions.push(Action::Do(Task::AwaitQuorum));
+        }
 
         if needs_formation {
             // A restore or `--force-new-cluster` is meant to replace the existing cluster, so it
@@ -759,16 +642,21 @@ impl Machine {
             (_, None) => return tasks([Task::Look(None)]),
         };
 
-        // In a single-member cluster, `--force-new-cluster` has an effect only if the acceptor
-        // can't vote. That has only now become known, so start again, and apply the flag this time.
-        if let Some(intent) = self.intent.as_mut().filter(|intent| intent.forces_without_vote(home)) {
-            intent.has_lost_vote = true;
-            return self.end(End::Retry);
+        // This member can't vote, and no others serve without it.
+        let is_alone = home.record.known.list.members.len() == 1 || matches!(others, Others::HaveNoQuorum);
+        if is_alone && self.intent().defers_force(home) {
+            return self.force();
         }
 
         let known = home.record.known.clone();
         let report = Report { known, ..Report::default() };
         self.stop_without_vote(loss, self.own(), &report, others)
+    }
+
+    /// Starts again, and applies a deferred `--force-new-cluster`.
+    fn force(&mut self) -> Vec<Action> {
+        self.intent.as_mut().expect("only a member with etcd's flags is forced").lacks_quorum = true;
+        self.end(End::Retry)
     }
 
     fn intent(&self) -> &Intent {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
 use clap::ValueEnum;
 use synod_daemon::{Failure, LogFormat};
 use synod_protocol::cluster::{Override, parse_delay};
@@ -22,6 +22,7 @@ use crate::syntax::is_https;
 /// The range that Synod allows for `election_timeout_ms`. `--election-timeout` is clamped to it.
 const MIN_ELECTION_MS: usize = 50;
 const MAX_ELECTION_MS: usize = 10_000;
+const AWAIT_RESTORE: &str = "SYNOD_AWAIT_RESTORE";
 
 /// The configuration of a member.
 #[derive(Debug)]
@@ -33,6 +34,8 @@ pub struct MemberConfig {
     /// Whether the member joins a running cluster if it has no data
     /// (`--initial-cluster-state existing`).
     pub(super) joins: bool,
+    /// Whether a cluster that this member forms serves nothing until `synod restore` has loaded it.
+    pub(super) awaits_restore: bool,
     /// The peer URLs at which other members reach this member, according to the flags.
     pub(super) peer_urls: Vec<String>,
     /// The values that replace the defaults of Synod's settings. They come from `SYNOD_*` variables
@@ -107,6 +110,11 @@ impl MemberConfig {
         Ok(MemberConfig {
             data_dir: std::path::absolute(data_dir)?,
             joins: flags.initial_cluster_state == Some(ClusterState::Existing),
+            awaits_restore: match variables.get(AWAIT_RESTORE).map_or("", String::as_str) {
+                "1" | "true" => true,
+                "" | "0" | "false" => false,
+                _ => bail!("{AWAIT_RESTORE} must be 1 or 0"),
+            },
             peer_urls: plan::peer_urls(&flags),
             overrides,
             engine: choice(variables, "SYNOD_ENGINE")?.unwrap_or(Engine::Auto),
@@ -180,7 +188,7 @@ fn warning_of_ignored(
     flags: &Flags,
 ) -> Option<String> {
     others.retain(|name| match name.as_str() {
-        "SYNOD_ENGINE" | "SYNOD_LOG" | "SYNOD_LOG_FORMAT" => false,
+        "SYNOD_ENGINE" | "SYNOD_LOG" | "SYNOD_LOG_FORMAT" | AWAIT_RESTORE => false,
         // Warn of the value `true` if a flag has overridden it. Other values either mean false, or
         // get a separate warning in `flag_sources`.
         "SYNOD_INSECURE" => variables[name] == "true" && !flags.insecure.is_on(),

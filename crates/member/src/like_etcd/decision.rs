@@ -67,8 +67,8 @@ pub(crate) struct Intent {
     /// A hash that identifies the new cluster that `--initial-cluster` describes. `None` if the
     /// flags describe no valid cluster.
     formation: Option<u64>,
-    /// Whether an earlier start attempt in this process has found that the acceptor can't vote.
-    pub(crate) has_lost_vote: bool,
+    /// Whether an earlier start attempt in this process has found no quorum.
+    pub(crate) lacks_quorum: bool,
     /// How long a member that has lost its data waits for its volume to be mounted, before it
     /// replaces its disk automatically. `None` if automatic replacement is off.
     pub(crate) heal_after: Option<Duration>,
@@ -86,7 +86,7 @@ impl Intent {
             peer_urls: config.peer_urls.clone(),
             value_bytes: plan::value_bytes(&config.flags),
             formation: Record::of_flags(config).ok().map(|record| record.formation),
-            has_lost_vote: false,
+            lacks_quorum: false,
             heal_after: config.heal_after,
             has_waited: false,
         }
@@ -122,25 +122,23 @@ impl Intent {
         !is_legacy && !record.known.list.at(&self.peer_urls).any(|member| member.number == record.number)
     }
 
-    /// Whether `--force-new-cluster` is set, but takes effect only if the acceptor can't vote.
-    ///
-    /// That is the case in a single-member cluster, where the flag has no other members to drop.
-    /// The member first starts normally. If its acceptor turns out to be unable to vote, the member
-    /// sets `has_lost_vote`, starts again, and applies the flag.
-    pub(crate) fn forces_without_vote(&self, home: &Home) -> bool {
-        self.forces && !self.has_lost_vote && home.is_formed() && home.record.known.list.members.len() == 1
+    /// Whether `--force-new-cluster` is set, but the member has started without applying it. The
+    /// member then applies it if it finds no quorum: it sets `lacks_quorum`, and starts again.
+    pub(crate) fn defers_force(&self, home: &Home) -> bool {
+        self.forces && !self.lacks_quorum && home.is_formed()
     }
 
     /// Whether `--force-new-cluster` takes effect for `home`.
     ///
-    /// If there are other members, the flag takes effect only if the previous start didn't have it.
-    /// The flag often stays in a service's unit file, and must not drop members that were added
-    /// later. The same applies to an outdated home, whose cluster has members that the home doesn't
-    /// list. If there are no other members, the flag takes effect only if the acceptor can't vote.
+    /// It does so at once if there are other members to drop, and the previous start didn't have
+    /// the flag. The flag often stays in a service's unit file, and must not drop the members of a
+    /// working cluster that were added later. An outdated home counts as having other members.
     fn forces_from(&self, home: &Home) -> bool {
         let record = &home.record;
-        let has_others = record.known.list.members.len() > 1 || record.stage == Stage::Outdated;
-        self.forces && home.is_formed() && if has_others { !record.was_forced } else { self.has_lost_vote }
+        let has_others = record.known.list.members.len() > 1
+            || home.has_unsaved_members
+            || record.stage == Stage::Outdated;
+        self.forces && home.is_formed() && (self.lacks_quorum || has_others && !record.was_forced)
     }
 
     /// Whether an interrupted load can be resumed, because the snapshot and the flags are

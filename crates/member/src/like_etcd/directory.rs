@@ -165,7 +165,13 @@ impl DataDirectory {
         let member = self.member();
         Ok(match Record::read(&member)? {
             Some(record) if record.known.cluster.is_none() && self.is_legacy() => Content::HidesLegacy,
-            Some(record) => Content::Home(Home::new(member, record).into()),
+            Some(record) => {
+                let mut home = Home::new(member, record);
+                if config.forces_new_cluster() && home.record.known.list.members.len() == 1 {
+                    home.has_unsaved_members = home.journal_has_others();
+                }
+                Content::Home(home.into())
+            }
             None if !roles_in(&member).is_empty() => Content::Unreadable(
                 without_record(format!("{} contains data, but {RECORD_FILE} is missing", member.display()))
                     .into(),

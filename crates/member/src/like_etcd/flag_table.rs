@@ -191,8 +191,8 @@ table! {
     } "With `existing`, a member without data joins a running cluster.";
     Obeyed {
         "force-new-cluster" => force_new_cluster: Switch,
-    } "Starts a single-member cluster with this member's data, and removes all other members. Logs the \
-        `--bump-revision` value to use in later restores.";
+    } "Starts a single-member cluster with this member's data, and removes all other members. If the \
+        last start had the flag too, it takes effect only if no quorum answers within 10 s.";
     Obeyed {
         "max-learners" => max_learners: Option<usize>,
     } "The maximum number of members that can be waiting for promotion.";

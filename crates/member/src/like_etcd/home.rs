@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use synod_daemon::Failure;
+use synod_journal::directory::read_only::ReadOnly;
 use synod_link::host;
 use synod_protocol::advice::{Deployment, LIKE_ETCD, Remedy};
 use synod_protocol::cluster::{Protection, Settings};
 use synod_protocol::member_key::MemberKey;
-use synod_protocol::{Cluster, ClusterId, NodeId, Predecessors, Slot, wire};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, Predecessors, Roster, Slot, wire};
 use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -66,7 +67,7 @@ pub(crate) struct Record {
     /// writes are lost.
     pub(crate) served: Slot,
     /// Whether the last start had `--force-new-cluster`. This keeps a flag that stays set from
-    /// dropping the other members a second time.
+    /// dropping the other members of a working cluster.
     pub(crate) was_forced: bool,
     /// The value of `--quota-backend-bytes` that this member last applied to the cluster, or that
     /// it had when it joined. If the flag has a different value at a start, the member sets the
@@ -192,7 +193,8 @@ impl Record {
 
     /// The record of a member of the empty cluster that the flags describe.
     pub(crate) fn of_flags(config: &MemberConfig) -> Result<Record> {
-        Record::of_founder(config, plan::first_members(&config.flags)?, 0)
+        // The cluster waits for a restore only if all members do, so they must agree on that.
+        Record::of_founder(config, plan::first_members(&config.flags)?, config.awaits_restore.into())
     }
 
     /// Reads the record in a directory, if it has one.
@@ -243,6 +245,9 @@ pub(crate) struct Home {
     pub(crate) record: Record,
     /// Whether the directory was created by release 0.1.1.
     pub(crate) is_legacy: bool,
+    /// Whether the acceptor's journal lists other members, although the record doesn't. That is so
+    /// after a crash right after `member add`. It is checked only for `--force-new-cluster`.
+    pub(crate) has_unsaved_members: bool,
     /// The address at which programs on this host reach the member, if it is the cluster's only
     /// voter. No peer has to connect to such a member, so its advertised URL isn't required to
     /// work. `None` if the member uses the operator's peer certificates.
@@ -251,7 +256,7 @@ pub(crate) struct Home {
 
 impl Home {
     pub(crate) fn new(path: PathBuf, record: Record) -> Home {
-        Home { path, record, is_legacy: false, local_address: None }
+        Home { path, record, is_legacy: false, has_unsaved_members: false, local_address: None }
     }
 
     pub(crate) fn create(path: PathBuf, record: Record) -> Result<Home> {
@@ -281,6 +286,14 @@ impl Home {
             );
         }
         key
+    }
+
+    /// Whether the newest roster in the acceptor's journal, or the next one, has other members.
+    pub(super) fn journal_has_others(&self) -> bool {
+        let journal = ReadOnly::open(self.directory_of(AcceptorId(self.record.number).into()));
+        let votes = journal.ok().and_then(|disk| synod_recovery::read_journal(disk, Slot::ZERO));
+        let has_others = |roster: &Roster| MemberList::of(roster).is_some_and(|list| list.members.len() > 1);
+        votes.is_some_and(|votes| votes.rosters().all().any(|roster| has_others(roster)))
     }
 
     /// Whether the member's cluster is known to have been formed.

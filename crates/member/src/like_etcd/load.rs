@@ -22,9 +22,10 @@ use synod_daemon::Failure;
 use synod_journal::directory::{LOCK, LockedFile};
 use synod_link::host;
 use synod_operator::backup::Reader;
-use synod_operator::restore::{self, LoadError, LoadOptions, RestoreError};
+use synod_operator::bootstrap::Descent;
+use synod_operator::restore::{self, Plan, Purpose, RestoreError};
 use synod_operator::{LogReport, ScopedCluster};
-use synod_protocol::{Cluster, ClusterId, DiskId, LearnerId, ProposerId, Stage, wire};
+use synod_protocol::{Cluster, ClusterId, LearnerId, ProposerId, Stage, Succession, wire};
 use synod_recovery::Rescue;
 use tokio::time::sleep;
 use tracing::{error, warn};
@@ -55,10 +56,20 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// The cluster that `--force-new-cluster` replaces. Its members must stop when they contact the
-    /// new cluster.
-    pub(super) fn replaces(&self) -> Option<ClusterId> {
-        if let Source::OwnState(old) = self { old.record.known.cluster } else { None }
+    /// The clusters from which the cluster of `record` descends. `--force-new-cluster` replaces
+    /// them, so their members must stop. A restore with `etcdutl` stops nobody, as in etcd.
+    pub(super) fn descent(&self, record: &Record) -> Descent {
+        let mut descent = Descent {
+            predecessors: record.predecessors.clone(),
+            sources: record.sources.clone(),
+            ..Descent::default()
+        };
+        if let Source::OwnState(old) = self {
+            let time_ms = host::unix_time().as_millis() as u64;
+            descent.replaces = old.record.known.cluster;
+            descent.succession = Some(Succession { time_ms, backup: None, is_recovery: true });
+        }
+        descent
     }
 
     fn fingerprint(&self) -> String {
@@ -205,11 +216,7 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
         );
     }
 
-    let mut predecessors = rescue.predecessors().clone();
-    // The members of the old cluster must recognize the new cluster, and stop. The ID of the new
-    // acceptor's disk contains a checksum of the old cluster's ID for that purpose, but that disk
-    // may be replaced one day. So also record the old cluster as a predecessor.
-    old.record.known.cluster.inspect(|old| predecessors.push(DiskId::succeeding(*old, 0)));
+    let predecessors = rescue.predecessors().clone();
     make_directory(path)?;
     rescue.save(&path.join(RESCUE_FILE))?;
 
@@ -226,7 +233,7 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
 fn examine(cluster: &Cluster, paths: &[PathBuf]) -> Result<Rescue> {
     let work = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(runtime.block_on(synod_recovery::examine(cluster, paths, false))?)
+        Ok(runtime.block_on(synod_recovery::examine(cluster, paths, Default::default()))?)
     };
     std::thread::scope(|scope| scope.spawn(work).join()).expect("a panic ends the process")
 }
@@ -263,11 +270,10 @@ async fn is_loaded(cluster: &ScopedCluster, learner: LearnerId) -> bool {
 /// Loads `file` into the cluster. Returns false if the cluster doesn't answer.
 async fn send(cluster: &ScopedCluster, file: &Path) -> Result<bool> {
     let client = Client::connect(cluster.to_cluster(), Options::default());
-    let mut options = LoadOptions::default();
-    options.has_empty_wal = true;
-    match restore::load_reporting(&client, &cluster.limits, File::open(file)?, options, LogReport).await {
-        Ok(_) | Err(LoadError::WrittenSince(_)) => Ok(true),
-        Err(LoadError::Restore(RestoreError::NoAnswer(_))) => Ok(false),
+    let plan = Plan { purpose: Purpose::MemberStart, ..Plan::default() };
+    match restore::load(&client, File::open(file)?, plan, LogReport).await {
+        Ok(_) | Err(RestoreError::WrittenSince(_)) => Ok(true),
+        Err(RestoreError::NoAnswer(_)) => Ok(false),
         Err(error) => Err(error).with_context(|| format!("cannot load {}", file.display())),
     }
 }

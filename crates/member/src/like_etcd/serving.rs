@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::config::MemberConfig;
-use super::home::Home;
+use super::home::{CLUSTER_FILE, Home};
 use super::roles::{MemberRoles, POLL_INTERVAL};
 use super::{plan, quota, request_size};
 use crate::composition::announce;
@@ -36,20 +36,18 @@ use crate::wait::{Wait, Waiting};
 /// a sign of readiness.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// Warns about flags that can't take effect with the data in the member's directory `home`.
+/// Warns about settings whose effect depends on the data in the member's directory `home`.
 pub(super) fn warn_of_flags(config: &MemberConfig, home: &Home) {
-    if config.forces_new_cluster() && home.record.known.list.members.len() > 1 {
-        if home.is_formed() {
-            warn!(
-                hint = "to use the flag again, first start once without it",
-                "ignoring --force-new-cluster, because an earlier start has already applied it"
-            );
-        } else {
-            warn!(
-                hint = "check that the data directory is mounted",
-                "ignoring --force-new-cluster, because the data directory contains no cluster data"
-            );
-        }
+    if config.forces_new_cluster() && home.record.known.list.members.len() > 1 && !home.is_formed() {
+        warn!(
+            hint = "check that the data directory is mounted",
+            "ignoring --force-new-cluster, because the data directory contains no cluster data"
+        );
+    }
+
+    if config.awaits_restore && !home.is_formed() {
+        let hint = format!("run `synod --cluster {} restore BACKUP`", home.path.join(CLUSTER_FILE).display());
+        warn!(%hint, "the new cluster will serve no requests until it is restored");
     }
 
     if home.is_legacy && config.compaction.is_some() {

@@ -160,8 +160,8 @@ impl Reason {
 
             Reason::Disagreement => anyhow!(
                 "no cluster was formed, because the members' flags or snapshots differ\n\
-                 hint: give all members the same --initial-cluster and --initial-cluster-token, and restore the same \
-                 snapshot in the same way on all of them, or on none"
+                 hint: give all members the same --initial-cluster, --initial-cluster-token and SYNOD_AWAIT_RESTORE, \
+                 and restore the same snapshot in the same way on all of them, or on none"
             ),
             Reason::LoadOvertaken => anyhow!(
                 "this member has a restored snapshot, but the others run a cluster that was formed without it; \

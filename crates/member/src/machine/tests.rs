@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use synod_protocol::{AcceptorId, ClusterId, DiskId, LearnerId, Profile};
 
 use super::*;
+use crate::composition::Twin;
+use crate::healing::Finding;
 use crate::like_etcd::MemberConfig;
 use crate::like_etcd::decision::tests::home;
 use crate::like_etcd::decision::{Content, Loading};

@@ -6,7 +6,7 @@ use synod_protocol::ClusterId;
 use super::*;
 use crate::member_list::MemberList;
 
-/// The decisions without a load. `lost` is a forced start whose acceptor can't vote.
+/// The decisions without a load. `lost` is a forced start that has found no quorum.
 const TABLE: &str = "
 content     new              existing         force            lost
 nothing     Form             Join             Form             Form
@@ -16,7 +16,8 @@ other-flags AbandonFormation AbandonFormation AbandonFormation AbandonFormation
 hides       AbandonFormation AbandonFormation AbandonFormation AbandonFormation
 member      Resume           Resume           Force            Force
 legacy      Resume           Resume           Force            Force
-forced      NoteForce        NoteForce        Resume           Resume
+forced      NoteForce        NoteForce        Resume           Force
+unsaved     Resume           Resume           Force            Force
 sole        Resume           Resume           NoteForce        Force
 outdated    Refuse(Outdated  Refuse(Outdated  Force            Force
 removed     Refuse(Removed   Refuse(Removed   Force            Force
@@ -32,7 +33,7 @@ pub(crate) fn home(kind: &str) -> Box<Home> {
         peer_urls: vec![format!("http://{name}:1")],
         ..Entry::default()
     };
-    let names = if ["sole", "outdated"].contains(&kind) { &["a"][..] } else { &["a", "b"] };
+    let names = if ["sole", "unsaved", "outdated"].contains(&kind) { &["a"][..] } else { &["a", "b"] };
     let mut record = Record::default();
     record.known.list = MemberList::of_founders(1, names.iter().copied().map(entry).collect());
     record.known.cluster =
@@ -49,7 +50,12 @@ pub(crate) fn home(kind: &str) -> Box<Home> {
         _ => Stage::Begun,
     };
     let record = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
-    Home { is_legacy: kind == "legacy", ..Home::new("".into(), record) }.into()
+    Home {
+        is_legacy: kind == "legacy",
+        has_unsaved_members: kind == "unsaved",
+        ..Home::new("".into(), record)
+    }
+    .into()
 }
 
 fn decision(content: &str, loading: &str, flags: &str) -> String {
@@ -70,7 +76,7 @@ fn decision(content: &str, loading: &str, flags: &str) -> String {
     let intent = Intent {
         joins: flags == "existing",
         forces: flags == "force" || flags == "lost",
-        has_lost_vote: flags == "lost",
+        lacks_quorum: flags == "lost",
         name: "a".into(),
         peer_urls: vec!["http://a:1".into()],
         formation: Some(0),
