@@ -213,6 +213,10 @@ impl SharedWatch {
         self.poll = None;
     }
 
+    pub(crate) fn keys(&self) -> &KeyRange {
+        &self.position.keys
+    }
+
     /// Moves the watch back, so that it returns the changes after this revision again.
     pub(crate) fn rewind(&mut self, after: Revision) {
         (self.position.cursor, self.poll) = (WatchCursor { revision: after, more: 0 }, None);

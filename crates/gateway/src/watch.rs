@@ -350,11 +350,11 @@ impl WatchSession {
         if keys.single().is_none() || start_revision <= 0 {
             return None;
         }
-        if self.ctx.membership.poller().is_unsettled() {
-            self.ctx.membership.poller().settle().await;
+        let lineage = self.ctx.membership.poller().lineage().await?;
+        let moved_at = lineage.revision;
+        if lineage.base_round == 0 || lineage.skip > 0 || start_revision > etcd_revision(moved_at) {
+            return None;
         }
-        let moved_at =
-            self.ctx.membership.poller().moved_at().filter(|at| start_revision <= etcd_revision(*at))?;
         let found = self.ctx.client.list(keys.clone()).at(moved_at).keys_only().next().await.ok()??;
         (etcd_revision(found.record.stamp.modified) < start_revision).then(|| etcd_revision(moved_at) + 1)
     }

@@ -319,10 +319,12 @@ impl ClusterPoller {
         }
     }
 
-    /// If the cluster was loaded from etcd or from a backup, returns the revision of the loaded
-    /// data. Returns `None` if the cluster didn't continue from that revision, but skipped ahead.
-    pub(crate) fn moved_at(&self) -> Option<Revision> {
-        self.reports.borrow().lineage.filter(|it| it.base_round > 0 && it.skip == 0).map(|it| it.revision)
+    /// The source from which the cluster was loaded, if it was.
+    pub(crate) async fn lineage(&self) -> Option<Lineage> {
+        if self.is_unsettled() {
+            self.settle().await;
+        }
+        self.reports.borrow().lineage
     }
 
     /// Records the stage and the lineage that a learner has reported. A learner that hasn't joined

@@ -11,8 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision, WatchEvent};
 use synod_link::host;
+use synod_protocol::Lineage;
+use synod_protocol::message::KeyValue;
 use synod_protocol::metamorphic::Cap;
-use synod_protocol::selection::OldValues;
+use synod_protocol::selection::{OldValues, Selection};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
@@ -220,9 +222,9 @@ impl Watcher {
     /// can be read. There are two cases:
     ///
     /// - After a compaction, the history still has the changes of `oldest`, so a watch can start
-    ///   there.
-    /// - After a restore, on a new learner, or after a learner has trimmed its history, the history
-    ///   begins with the state at `oldest`. A watch can start only at the next revision.
+    ///   there. After a restore, `loaded_events` supplies them.
+    /// - On a new learner, or after a learner has trimmed its history, the history begins with the
+    ///   state at `oldest`. A watch can start only at the next revision.
     ///
     /// Learners report both cases in the same way, so this function tries a watch to tell them
     /// apart.
@@ -235,6 +237,7 @@ impl Watcher {
             match watch.next_batch(true).await {
                 Ok(_) => return first,
                 Err(CallError::Failed(Failure::Compacted { oldest })) if oldest > first => first = oldest,
+                Err(_) if self.lineage_ending_at(first).await.is_some() => return first,
                 Err(_) => break,
             }
         }
@@ -288,6 +291,14 @@ impl Watcher {
     /// watch.
     async fn buffer(&mut self, mut changes: Result<Events, CallError>) -> Result<(), Closed> {
         loop {
+            if let Err(CallError::Failed(Failure::Compacted { oldest })) = changes
+                && oldest == self.fetched.next()
+                && let Some(events) = Box::pin(self.loaded_events(oldest)).await
+            {
+                self.changes.rewind(oldest);
+                changes = Ok(Arc::new(Changes { events, ..Changes::default() }));
+            }
+
             let batch = match changes {
                 Ok(batch) => batch,
                 Err(error) => {
@@ -310,6 +321,33 @@ impl Watcher {
             Box::pin(self.backlog.wait(&self.sender)).await;
             changes = Box::pin(self.fetch()).await;
         }
+    }
+
+    /// The cluster's lineage, if its history begins at `revision` because it was loaded there.
+    async fn lineage_ending_at(&self, revision: Revision) -> Option<Lineage> {
+        self.ctx.membership.poller().lineage().await.filter(|lineage| lineage.loaded_revision() == revision)
+    }
+
+    /// The events of `revision`, if the cluster was loaded at that revision. The history lacks
+    /// them, but a client that lists keys and watches from the list's revision asks for them.
+    ///
+    /// A revision that was reached by skipping has no events. Otherwise, its puts are found among
+    /// the keys. Its deletes aren't, because a backup has no trace of them.
+    async fn loaded_events(&self, revision: Revision) -> Option<Vec<WatchEvent>> {
+        let mut events = Vec::new();
+        if self.lineage_ending_at(revision).await?.skip > 0 {
+            return Some(events);
+        }
+
+        let _permits = self.ctx.limiter.begin_scan().await;
+        let selection = Selection { modified: [revision; 2], ..Selection::ALL };
+        let mut list = self.ctx.client.list(self.changes.keys().clone()).at(revision).selecting(selection);
+        while let Some(KeyValue { key, record }) = list.next().await.ok()? {
+            if record.stamp.modified == revision {
+                events.push(WatchEvent { revision, key, before: None, after: Some(record) });
+            }
+        }
+        Some(events)
     }
 
     /// Makes the watcher fetch again from the revision `first`, if there is one.
