@@ -67,11 +67,13 @@ async fn i23_a_moment_at_which_the_archiver_was_away_is_restored_as_another_hist
     let path = directory.to_str().unwrap();
     old.put("gone", "soon").await.unwrap();
     archiver(&daemons, &[]).await.kill().await.unwrap();
+    // By this entry, the archiver verifies its history even after a compaction.
+    ended(&synod(&daemons, &["role", "add", "early"]).await, 0);
+    archiver(&daemons, &[]).await.kill().await.unwrap();
     let open = files(&directory, "open").remove(0);
     fs::write(&open, [fs::read(&open).unwrap(), b"SYNODPG1 torn".to_vec()].concat()).unwrap();
     let lease = old.lease(Duration::from_secs(3_600)).await.unwrap();
     old.put_leased("leased", "1", lease.id()).await.unwrap();
-    ended(&synod(&daemons, &["role", "add", "early"]).await, 0);
     overwrite(&old, 0).await;
     old.delete("gone").await.unwrap();
     let (then, log) =
@@ -87,13 +89,19 @@ async fn i23_a_moment_at_which_the_archiver_was_away_is_restored_as_another_hist
     assert!(alone(&daemons, "verify-backup archive", 0).contains("revisions 1 to 203"));
     assert_eq!(alone(&daemons, "get --backup archive --at 102 gone", 0), at_revision("soon", 102));
     assert_eq!(alone(&daemons, "list --backup archive --at 50 --count", 0), at_revision("50\n", 50));
+    let archived = alone(&daemons, "log --backup archive gone", 0);
+    assert!(
+        log.starts_with(archived.lines().next().unwrap()) && archived.ends_with("put\tsoon\n"),
+        "{archived}"
+    );
+    assert!(alone(&daemons, "log --backup archive never", 1).contains("not found"));
     for (at, why) in [("0", "begins"), ("2001-01-01", "begins"), ("204", "ends"), ("2999-01-01", "ends")] {
         assert!(alone(&daemons, &format!("list --backup archive --at {at}"), 1).contains(why));
     }
     let mut watch = old.watch(KeyRange::all()).after(Revision(103));
 
     replace(&mut daemons).await;
-    ended(&synod(&daemons, &["restore", path, "--at", time]).await, 0);
+    ended(&synod(&daemons, &["restore", path, "--at", time, "--bump-revision=0"]).await, 0);
     let new = client(&daemons);
     assert!(all(new.list(KeyRange::all())).await == then);
     assert_eq!(Vec::from_iter(new.rights().await.unwrap().roles.into_keys()), ["early"]);
@@ -112,7 +120,9 @@ async fn i23_a_moment_at_which_the_archiver_was_away_is_restored_as_another_hist
     replace(&mut daemons).await;
     let said =
         ended(&synod(&daemons, &["restore", path, "--without-leases", "--bump-revision=1000"]).await, 0);
-    assert!(said.contains("left out 1 keys") && said.contains("100 keys, revision 1203"), "{said}");
+    assert!(said.contains("left out 1 keys") && said.contains("100 keys, revision "), "{said}");
+    let next = new.put("next", "").await.unwrap().value;
+    assert!(next > Revision(1_000_000_000_000), "a small bump stays below the clock: {next}");
     assert_eq!(new.leases().await.unwrap(), []);
 }
 

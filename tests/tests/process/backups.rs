@@ -16,7 +16,7 @@ use synod::backup::{Reader, Verified};
 use synod_client::{Client, Options};
 use synod_protocol::command::Record;
 use synod_protocol::message::Consistency;
-use synod_protocol::{LearnerId, NodeId};
+use synod_protocol::{LearnerId, NodeId, Revision};
 use synod_tests::{Daemons, command};
 
 /// Chunks of a few records, so that a backup has many chunks.
@@ -203,7 +203,7 @@ async fn i10_a_backup_under_load_is_one_state_and_a_new_cluster_gets_all_of_it()
     let said = ended(&synod(&target, &["restore", path]).await, 0);
     assert!(said.contains("was already restored"), "{said}");
     let put = client.put("after", "restored").await.unwrap();
-    assert_eq!(put.value, verified.summary.revision.next(), "revisions go on");
+    assert!(put.value > Revision(1_000_000_000_000), "the revisions of lost writes are used again");
     let said = ended(&synod(&target, &["restore", path]).await, 1);
     assert!(said.contains("nothing was rolled back"), "a restore passes for a rollback: {said}");
 }

@@ -142,7 +142,7 @@ async fn i25_three_of_five_acceptors_are_lost_and_the_survivors_run_with_tls_and
         daemons.start(node);
         let (code, log) = daemons.ended(node).await;
         assert_eq!(code, Some(3), "{log}");
-        says(&log, &["which was replaced by cluster", "`synod admin recover`"]);
+        says(&log, &["which was replaced by cluster", "a restore or a recovery"]);
     }
 }
 

@@ -11,9 +11,9 @@ use serde_json::json;
 use synod::archive;
 use synod::backup::{self, Reader, Target};
 use synod::membership::Edit;
-use synod::restore::{RestoreError, restore};
+use synod::restore::{Plan, RestoreError, load};
+use synod_client::KeyRange;
 use synod_client::rights::RightsChange;
-use synod_client::{KeyRange, Refusal};
 use synod_link::{Listener, Socket, host};
 use synod_protocol::{AcceptorId, LearnerId, ProposerId, Slot};
 use synod_tests::DEADLINE;
@@ -81,12 +81,12 @@ fn a_repeated_restore_succeeds_only_while_the_roles_are_the_backups() {
         let file = old.folder.join("backup");
         old.back_up(&file).await;
         let client = new.client();
-        let run = async || restore(&client, &new.cluster.limits, File::open(&file).unwrap(), |_| {}).await;
-        let revision = run().await.unwrap().summary.revision;
-        assert_eq!(run().await.unwrap().summary.revision, revision);
+        let run = async || load(&client, File::open(&file).unwrap(), Plan::default(), |_: &str| {}).await;
+        let revision = run().await.unwrap().backup.summary.revision;
+        assert_eq!(run().await.unwrap().backup.summary.revision, revision);
         Gateway::start(&new).await.ask("auth/role/add", json!({"name": "later"})).await;
         let refused = run().await.expect_err("a cluster with another role passes for restored");
-        assert!(matches!(refused, RestoreError::Refused(Refusal::NotEmpty { .. })), "{refused}");
+        assert!(matches!(refused, RestoreError::WrittenSince(_)), "{refused}");
     });
 }
 
@@ -168,7 +168,7 @@ fn i25_a_cluster_that_has_only_roles_is_recovered_from_its_running_processes() {
         sleep(Duration::from_secs(1)).await;
         [2, 3].into_iter().for_each(|id| daemons.kill(AcceptorId(id)));
         sleep(Duration::from_secs(3)).await;
-        let rescue = synod_recovery::examine(&daemons.cluster, &[], false).await;
+        let rescue = synod_recovery::examine(&daemons.cluster, &[], Default::default()).await;
         let file = daemons.folder.join("rescue");
         rescue.expect("I25: the survivors aren't used").save(&file).unwrap();
         let mut reader = Reader::open(&file).unwrap();

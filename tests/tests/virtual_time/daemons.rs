@@ -108,10 +108,11 @@ impl Daemons {
         backup::back_up(&self.cluster, Target::file(file, false).unwrap(), slot, |_| {}).await.unwrap();
     }
 
-    /// Restores a backup, like `synod restore`.
+    /// Restores a backup, like `synod restore --bump-revision 0`.
     pub(crate) async fn restore(&self, file: &Path) {
         let (client, file) = (self.client(), File::open(file).unwrap());
-        synod::restore::restore(&client, &self.cluster.limits, file, |_| {}).await.unwrap();
+        let plan = synod::restore::Plan { bump: Some(0), ..Default::default() };
+        synod::restore::load(&client, file, plan, |_: &str| {}).await.unwrap();
         client.close().await.unwrap();
     }
 

@@ -19,13 +19,13 @@ use rand::{RngExt, SeedableRng};
 use synod::archive::{self, Moment};
 use synod::backup::{self, Reader, Target};
 use synod::membership::{self, Edit, MemberAddress};
-use synod::restore::{LoadError, LoadOptions, RestoreError, load};
+use synod::restore::{self, RestoreError, load};
 use synod_client::{Client, Options, Refusal};
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::KeyRange;
 use synod_protocol::rights::{Access, Actor, RightsChange};
 use synod_protocol::{AcceptorId, ClientId, ClusterVersion, LearnerId, NodeId, ProposerId};
-use synod_recovery::{RecoveryError, Rescue, examine};
+use synod_recovery::{ExamineOptions, RecoveryError, Rescue, examine};
 use synod_test_cluster::VirtualCluster;
 use tokio::time::{sleep, timeout};
 
@@ -81,7 +81,7 @@ struct Plan {
     /// A backup or an archive.
     path: PathBuf,
     is_recovery: bool,
-    skipped_revisions: u64,
+    bump: Option<u64>,
 }
 
 struct World {
@@ -278,7 +278,11 @@ impl World {
         let (file, options) = open(&path);
         self.ledger.go_back_to(keys_in(file, options));
         self.rescue = None;
-        Plan { path, is_recovery: false, skipped_revisions: self.random.random_range(0..2) * 1_000_000 }
+        Plan {
+            path,
+            is_recovery: false,
+            bump: [None, Some(0), Some(1_000_000)][self.random.random_range(0..3)],
+        }
     }
 
     /// Examines the survivors, as processes or as directories, and checks the report.
@@ -311,14 +315,18 @@ impl World {
             let (file, options) = open(&files.join(name));
             (report, keys_in(file, options))
         };
-        let (report, keys) =
-            save(examine(self.hosts.config(), &paths, true).await.unwrap(), "certain.backup");
+        let (report, keys) = save(
+            examine(self.hosts.config(), &paths, ExamineOptions { certain_only: true, ..Default::default() })
+                .await
+                .unwrap(),
+            "certain.backup",
+        );
         self.ledger.check_certain(&report, &keys);
         let (report, keys) =
-            save(examine(self.hosts.config(), &paths, false).await.unwrap(), "rescue.backup");
+            save(examine(self.hosts.config(), &paths, Default::default()).await.unwrap(), "rescue.backup");
         self.ledger.check_recovered(&report, keys);
         self.rescue = Some(files.join("rescue.backup"));
-        Plan { path: files.join("rescue.backup"), is_recovery: true, skipped_revisions: 0 }
+        Plan { path: files.join("rescue.backup"), is_recovery: true, bump: None }
     }
 
     /// Starts empty processes, and loads the next generation.
@@ -331,7 +339,7 @@ impl World {
         }
         // Below cluster version 4, the manual says to stop the applications that write.
         witnesses.pause_writes(&self.hosts, self.version < ClusterVersion::V4);
-        if !plan.is_recovery && plan.skipped_revisions == 0 {
+        if plan.bump == Some(0) {
             witnesses.allow_lower_token();
         }
         self.hosts.members().for_each(|node| self.hosts.start(node));
@@ -377,23 +385,21 @@ impl World {
         let (cluster, client) = (self.hosts.config(), self.connect(OPERATOR, None).await);
         let command = async {
             if recovers {
-                let rescue = examine(cluster, std::slice::from_ref(&plan.path), false).await?;
+                let rescue = examine(cluster, std::slice::from_ref(&plan.path), Default::default()).await?;
                 if rescue.finished_in(cluster).await.is_some() {
                     return Ok(true);
                 }
                 rescue.check_target(cluster).await?;
-                return rescue.restore((cluster, &settings), &client, |_| {}).await.map(|_| false);
+                return rescue.restore(&client, &settings, |_| {}).await.map(|_| false);
             }
             let (file, mut options) = open(&plan.path);
-            options.restore.skipped_revisions = plan.skipped_revisions;
-            options.settings = Some(settings.clone());
-            match load(&client, &cluster.limits, file, options, |_| {}).await {
+            options.bump = plan.bump;
+            options.settings = settings.clone();
+            match load(&client, file, options, |_: &str| {}).await {
                 Ok(loaded) => Ok(loaded.was_finished),
                 // The lock's holder writes as soon as it can.
-                Err(LoadError::WrittenSince(_)) => Ok(true),
-                Err(LoadError::Restore(RestoreError::Refused(Refusal::NotEmpty { .. })))
-                    if self.version < ClusterVersion::V4 =>
-                {
+                Err(RestoreError::WrittenSince(_)) => Ok(true),
+                Err(RestoreError::Refused(Refusal::NotEmpty { .. })) if self.version < ClusterVersion::V4 => {
                     Ok(true)
                 }
                 Err(error) => Err(RecoveryError::from(error)),
@@ -404,19 +410,17 @@ impl World {
 }
 
 /// Opens a backup, or the end of an archive.
-fn open(path: &Path) -> (File, LoadOptions) {
-    let mut options = LoadOptions::default();
+fn open(path: &Path) -> (File, restore::Plan) {
     if !path.is_dir() {
-        return (File::open(path).unwrap(), options);
+        return (File::open(path).unwrap(), restore::Plan::default());
     }
     let (file, replay) = archive::recover_to(path, Moment::Latest).unwrap();
-    options.restore.replay = Some(replay);
-    (file, options)
+    (file, restore::Plan { replay: Some(replay), ..Default::default() })
 }
 
 /// The writers' keys in a backup.
-fn keys_in(file: File, options: LoadOptions) -> Keys {
-    let mut reader = Reader::of_file(file).unwrap().with_replay(options.restore.replay);
+fn keys_in(file: File, options: restore::Plan) -> Keys {
+    let mut reader = Reader::of_file(file).unwrap().with_replay(options.replay);
     let records = std::iter::from_fn(|| reader.records().unwrap()).flatten();
     records.filter(|(key, _)| key.starts_with(PREFIX.as_bytes())).collect()
 }

@@ -136,7 +136,10 @@ impl Scene {
             }
         }
 
-        assert_eq!(archive::verify(&stage.directory).unwrap().len(), 1, "{context}");
+        // A base can't be compared with the cluster once its revision is compacted.
+        let is_unverified = !self.reverts && self.compacts && self.tail == Tail::OnlyBase;
+        let windows = archive::verify(&stage.directory).unwrap();
+        assert_eq!(windows.len(), 1 + usize::from(is_unverified), "I23: gaps: {context}");
         let (base, replay) = archive::recover_to(&stage.directory, Moment::Latest).unwrap();
         let mut reader = Reader::of_file(base).unwrap().with_replay(Some(replay));
         let records = std::iter::from_fn(|| reader.records().unwrap()).flatten();

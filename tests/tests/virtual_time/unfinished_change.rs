@@ -63,7 +63,11 @@ fn status_names_an_unfinished_change_and_both_ways_out_work() {
         }
 
         let file = daemons.folder.join("rescue");
-        synod_recovery::examine(&daemons.cluster, &[], false).await.unwrap().save(&file).unwrap();
+        synod_recovery::examine(&daemons.cluster, &[], Default::default())
+            .await
+            .unwrap()
+            .save(&file)
+            .unwrap();
         assert_eq!(synod::backup::verify(fs::File::open(file).unwrap()).unwrap().summary.keys, 1);
 
         daemons.start(A2);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use synod::archive::{self, Moment};
-use synod::restore::{RestoreError, RestoreOptions, restore_with};
+use synod::restore::{Plan, RestoreError, load};
 use synod_client::{Client, Failure, Refusal, Revision};
 use synod_protocol::{AcceptorId, MAX_VALUE_BYTES};
 use tokio::time::sleep;
@@ -34,8 +34,8 @@ async fn length_of(client: &Client, key: &'static str) -> usize {
     client.get(key).await.unwrap().value.expect("the key is missing").len()
 }
 
-async fn restore(to: &Daemons, file: File, options: RestoreOptions) -> Result<(), RestoreError> {
-    restore_with(&to.client(), &to.cluster.limits, file, options, |_| {}).await.map(drop)
+async fn restore(to: &Daemons, file: File, plan: Plan) -> Result<(), RestoreError> {
+    load(&to.client(), file, plan, |_: &str| {}).await.map(drop)
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_backup_carries_a_raised_limit_into_a_cluster_that_can_have_it() {
         assert_limit(&new.client(), 300).await;
 
         let earlier = small_cluster("[settings]\ninitial_cluster_version = 5").await;
-        let refused = restore(&earlier, File::open(used).unwrap(), RestoreOptions::default()).await;
+        let refused = restore(&earlier, File::open(used).unwrap(), Plan::default()).await;
         assert!(matches!(refused, Err(RestoreError::TooLong { found: 200, .. })), "{refused:?}");
         earlier.restore(&unused).await;
         assert_limit(&earlier.client(), 100).await;
@@ -118,7 +118,7 @@ fn i23_each_moment_of_an_archive_has_its_own_limit() {
         for (moment, limit) in [(Moment::Revision(Revision(1)), 100), (Moment::Latest, 300)] {
             let (file, replay) = archive::recover_to(&directory, moment).unwrap();
             let new = small_cluster("").await;
-            restore(&new, file, RestoreOptions { replay: Some(replay), ..Default::default() }).await.unwrap();
+            restore(&new, file, Plan { replay: Some(replay), ..Default::default() }).await.unwrap();
             assert_limit(&new.client(), limit).await;
         }
     });
@@ -140,7 +140,11 @@ fn i25_a_recovery_from_an_archive_keeps_a_raised_limit() {
         let with_votes = vec![directory.clone(), old.data_dir(AcceptorId(1))];
         for (survivors, key, bytes) in [(vec![directory], "after", 200), (with_votes, "voted", 300)] {
             let saved = old.folder.join(format!("{key}.backup"));
-            synod_recovery::examine(&old.cluster, &survivors, false).await.unwrap().save(&saved).unwrap();
+            synod_recovery::examine(&old.cluster, &survivors, Default::default())
+                .await
+                .unwrap()
+                .save(&saved)
+                .unwrap();
             let new = small_cluster("").await;
             new.restore(&saved).await;
             assert_eq!(length_of(&new.client(), key).await, bytes);

@@ -125,9 +125,9 @@ async fn i23_every_revision_comes_back_and_only_what_is_too_old_goes() {
     let new = client(&daemons);
     new.compact(Revision::ZERO).await.unwrap();
     let (base, replay) = archive::recover_to(&directory, Moment::Latest).unwrap();
-    let wanted = synod::restore::RestoreOptions { replay: Some(replay), ..Default::default() };
-    let (hasty, limits) = (new.with_deadline(Duration::from_secs(1)), daemons.cluster.limits);
-    let mut restore = Box::pin(synod::restore::restore_with(&hasty, &limits, base, wanted, |_| {}));
+    let plan = synod::restore::Plan { replay: Some(replay), ..Default::default() };
+    let hasty = new.with_deadline(Duration::from_secs(1));
+    let mut restore = Box::pin(synod::restore::load(&hasty, base, plan, |_: &str| {}));
     // The restore takes one step at a time, until the first keys are there. Then calls fail.
     while crate::learners::learner(&daemons, LearnerId(1)).await.is_none_or(|it| it.keys == 0) {
         assert!(futures::poll!(&mut restore).is_pending());

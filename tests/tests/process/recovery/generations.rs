@@ -6,11 +6,12 @@ use std::io::Write;
 use flate2::write::GzEncoder;
 use serde_json::json;
 use synod_client::{CallError, Consistency, Failure, Refusal};
-use synod_recovery::REVISION_BUMP;
 
 use super::*;
 use crate::gateway::program::Gateway;
 
+/// The clock from which loaded clusters continue has passed this revision.
+const CLOCK: Revision = Revision(1_000_000_000_000);
 const LOADING: CallError = CallError::Failed(Failure::Refused(Refusal::Restoring));
 
 /// Replaces all processes by empty ones. The old directories end up in `old`.
@@ -59,9 +60,11 @@ async fn a_loading_cluster_shows_nothing_and_either_command_finishes_it_with_the
         assert!(errors[1].to_string().contains("alarm:NOSPACE"), "{status}");
 
         synod(&daemons, "admin limit --total-bytes off", 0).await;
-        synod(&daemons, "restore monday.backup", 0).await;
+        // From cluster version 4 on, the skip of the first run is recorded.
+        let flags = if version >= 4 { " --bump-revision 0" } else { "" };
+        synod(&daemons, &format!("restore monday.backup{flags}"), 0).await;
         let next = client.put("next", "1").await.unwrap().value;
-        assert_eq!(next, Revision(REVISION_BUMP + 6), "a restore has ended a recovery without its skip");
+        assert!(next > CLOCK, "a restore has ended a recovery without its skip");
         assert!(matches!(watch.next().await, Err(CallError::Failed(Failure::Compacted { .. }))));
         assert!(!synod(&daemons, "status", 0).await.contains("loading"));
     }
@@ -78,9 +81,10 @@ async fn i25_a_second_disaster_is_recovered_from_its_own_survivors_or_they_are_l
     says(&report, &["dropped", "a1 site east"]);
     assert!(!report.contains("not used"), "{report}");
     says(&synod(&daemons, "admin recover --save rescue.backup no-such-path", 1).await, &["already exists"]);
-    synod(&daemons, "restore rescue.backup", 0).await;
+    // This cluster is far ahead of the clock.
+    synod(&daemons, "restore rescue.backup --bump-revision 900000000000000", 0).await;
     let last = client(&daemons).put("since", "1").await.unwrap().value;
-    assert_eq!(last, Revision(REVISION_BUMP + 3));
+    assert!(last > Revision(900_000_000_000_000));
     for survivors in ["rescue.backup", "first"] {
         says(&synod(&daemons, &format!("admin recover --yes {survivors}"), 0).await, &["already finished"]);
     }
@@ -102,7 +106,7 @@ async fn i25_a_second_disaster_is_recovered_from_its_own_survivors_or_they_are_l
     start_anew(&mut daemons, "second").await;
     let stopped =
         synod(&daemons, "admin recover --save stopped.backup first second --without second", 0).await;
-    says(&stopped, &["skips      20000000000", "all writes of the later cluster"]);
+    says(&stopped, &["all writes of the later cluster"]);
     synod(&daemons, "admin recover --yes back.backup", 0).await;
     let next = client(&daemons).put("next", "1").await.unwrap().value;
     assert!(next > last, "revision {next} was used by the cluster that was left out");
@@ -146,7 +150,7 @@ async fn i25_votes_after_an_archive_have_their_outcome_under_the_limit_of_their_
 }
 
 #[tokio::test]
-async fn a_finished_restore_is_told_from_one_that_was_followed_by_a_grant_and_from_a_recovery() {
+async fn a_finished_restore_is_told_from_one_that_was_followed_by_a_grant() {
     let mut daemons = prepare("restored-twice", (1, 1, 1), "");
     daemons.bring_up().await;
     let writer = put(&daemons, 1, 2).await;
@@ -155,8 +159,8 @@ async fn a_finished_restore_is_told_from_one_that_was_followed_by_a_grant_and_fr
     start_anew(&mut daemons, "old").await;
     synod(&daemons, "restore monday.backup", 0).await;
     says(&synod(&daemons, "restore monday.backup", 0).await, &["already restored"]);
-    let refused = synod(&daemons, "admin recover --yes monday.backup", 1).await;
-    says(&refused, &["which `synod restore` has loaded", "needs no recovery"]);
+    says(&synod(&daemons, "admin recover --yes monday.backup", 0).await, &["already finished"]);
+    says(&synod(&daemons, "restore monday.backup --bump-revision 900000000000000", 1).await, &["smaller"]);
     client(&daemons).grant(Duration::from_secs(600)).await.unwrap();
     says(&synod(&daemons, "restore monday.backup", 1).await, &["written to since"]);
 }

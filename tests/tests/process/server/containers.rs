@@ -137,16 +137,27 @@ fn the_latest_backup_of_a_wiped_cluster_is_restored_only_by_name() {
 
     let server = start(scene, "synod-server", "--data-dir wiped --new-cluster");
     let (is_done, output) = synod(scene, "backup --keep 7 b");
-    assert!(is_done && output.contains("higher than the cluster's"), "{output}");
-    let (is_done, output) = synod(scene, "restore b/latest.backup");
-    assert!(!is_done && output.contains(&good), "{output}");
+    assert!(is_done && output.contains("comes from another cluster"), "{output}");
+
+    // The empty cluster overtakes the old one's revision, and still displaces none of its backups.
+    assert!(synod(scene, "put beat 1").0 && synod(scene, "put beat 2").0);
+    assert!(synod(scene, "backup --keep 1 b").0);
+    server.terminate();
+    let server = start(scene, "synod-server", "--data-dir empty --new-cluster");
+    for command in ["restore b/latest.backup", "restore b", "verify-backup b"] {
+        let (is_done, output) = synod(scene, command);
+        assert!(!is_done && output.contains(&good), "{command}: {output}");
+    }
     assert!(synod(scene, &format!("restore b/{good}")).0);
 
-    // The link works again once the restored cluster has been backed up.
-    assert!(synod(scene, "backup --keep 7 b").0);
+    // The link works again once the restored cluster has been backed up. It descends from the
+    // first cluster, but not from the wiped one.
+    assert!(synod(scene, "backup --keep 1 b").0);
+    let (is_done, output) = synod(scene, "verify-backup b");
+    assert!(is_done && output.matches("sound").count() == 2 && !output.contains(&good), "{output}");
     server.terminate();
     let _server = start(scene, "synod-server", "--data-dir new");
-    assert!(synod(scene, "restore b/latest.backup").0);
+    assert!(synod(scene, "restore b").0);
     assert!(synod(scene, "get key").1.contains("precious"));
 }
 

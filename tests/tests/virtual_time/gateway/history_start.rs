@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-use synod::restore::{LoadOptions, load};
+use synod::restore::{Plan, load};
 use synod_client::Revision;
 use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use synod_gateway::api::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -34,8 +34,13 @@ async fn first_response(etcd: &EtcdClient, start_revision: i64) -> WatchResponse
     hear().await
 }
 
-/// Follows the refusals of watches from these revisions, with and without writes in between.
 async fn expect_start(daemons: &Daemons, refused: &[i64]) {
+    expect_start_after(daemons, refused, false).await
+}
+
+/// Follows the refusals of watches from these revisions, with and without writes in between. If the
+/// history begins with skipped revisions, its first revision has no change.
+async fn expect_start_after(daemons: &Daemons, refused: &[i64], has_skipped: bool) {
     let gateway = Gateway::start(daemons).await;
     let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
     for from in refused {
@@ -45,7 +50,7 @@ async fn expect_start(daemons: &Daemons, refused: &[i64]) {
 
         let served = first_response(&etcd, first).await;
         assert!(!served.canceled, "D9: a watch from its compact_revision {first} is refused");
-        assert_eq!(served.events[0].kv.as_ref().unwrap().mod_revision, first);
+        assert_eq!(served.events[0].kv.as_ref().unwrap().mod_revision, first + i64::from(has_skipped));
         assert_eq!(
             first_response(&etcd, first - 1).await.compact_revision,
             first,
@@ -54,13 +59,10 @@ async fn expect_start(daemons: &Daemons, refused: &[i64]) {
     }
 }
 
-async fn loaded(file: &Path, skipped_revisions: u64) -> Daemons {
+async fn loaded(file: &Path, bump: Option<u64>) -> Daemons {
     let daemons = Daemons::formed("loaded", (1, 1, 2)).await;
-    let mut options = LoadOptions::default();
-    options.restore.skipped_revisions = skipped_revisions;
-    load(&daemons.client(), &daemons.cluster.limits, File::open(file).unwrap(), options, |_| {})
-        .await
-        .unwrap();
+    let plan = Plan { bump, ..Plan::default() };
+    load(&daemons.client(), File::open(file).unwrap(), plan, |_: &str| {}).await.unwrap();
     daemons
 }
 
@@ -74,14 +76,22 @@ fn d9_a_watch_goes_on_from_its_compact_revision_after_a_restore_or_a_recovery() 
         [2, 3].into_iter().for_each(|id| old.kill(AcceptorId(id)));
         sleep(Duration::from_secs(3)).await;
         let rescue = old.folder.join("rescue");
-        synod_recovery::examine(&old.cluster, &[], false).await.unwrap().save(&rescue).unwrap();
+        synod_recovery::examine(&old.cluster, &[], Default::default()).await.unwrap().save(&rescue).unwrap();
 
         // Revision 500 is one of the lost history.
-        for (file, skipped) in [(&backup, 0), (&backup, 1_000), (&rescue, 0)] {
-            expect_start(&loaded(file, skipped).await, &[500, 1, 2, 500]).await;
+        expect_start(&loaded(&backup, Some(0)).await, &[500, 1, 2, 500]).await;
+        for file in [&backup, &rescue] {
+            expect_start_after(&loaded(file, None).await, &[500, 1, 2, 500], true).await;
         }
 
-        let compacted = loaded(&backup, 0).await;
+        // A client lists the keys, and watches from the list's revision before anybody writes.
+        let idle = loaded(&backup, Some(0)).await;
+        let gateway = Gateway::start(&idle).await;
+        let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+        let events = first_response(&etcd, 6).await.events;
+        assert_eq!(Vec::from_iter(events.iter().map(|it| &it.kv.as_ref().unwrap().key[..])), [b"k4"], "D9");
+
+        let compacted = loaded(&backup, Some(0)).await;
         compacted.client().compact(Revision(5)).await.unwrap();
         expect_start(&compacted, &[2]).await;
     });

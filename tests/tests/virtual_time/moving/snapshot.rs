@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use flate2::read::GzEncoder;
 use hyper::Request;
 use serde_json::Value;
-use synod::restore::{RestoreError, restore};
+use synod::restore::{Plan, RestoreError, load};
 use synod_client::rights::{Access, RightsChange};
 use synod_operator::backup::Reader;
 use synod_protocol::{AcceptorId, LearnerId};
@@ -173,7 +173,7 @@ fn a_snapshot_that_is_damaged_or_does_not_fit_is_refused_before_anything_is_writ
         let (file, mut lines) = (save(&site).await, String::new());
         let mut attempt = async || {
             let report = |line: &str| lines += line;
-            restore(&site.new, &site.to.cluster.limits, File::open(&file).unwrap(), report).await.unwrap_err()
+            load(&site.new, File::open(&file).unwrap(), Plan::default(), report).await.unwrap_err()
         };
         assert!(matches!(attempt().await, RestoreError::TooLong { found: 1_025, .. }));
         let sound = fs::read(&file).unwrap();
@@ -218,11 +218,20 @@ fn the_last_survivor_gives_a_snapshot_that_says_that_it_is_stale_and_may_be_pack
         let mut packed = Vec::new();
         GzEncoder::new(File::open(&file).unwrap(), Default::default()).read_to_end(&mut packed).unwrap();
         fs::write(&file, packed).unwrap();
+
         let mut lines = String::new();
-        restore(&site.new, &site.to.cluster.limits, File::open(&file).unwrap(), |line| lines += line)
-            .await
-            .unwrap();
-        assert!(lines.contains("stale") && lines.contains("--bump-revision 2000000000000"), "{lines}");
+        let mut restore = async |allows_incomplete| {
+            let plan = Plan { allows_incomplete, ..Plan::default() };
+            load(&site.new, File::open(&file).unwrap(), plan, |line: &str| lines += line).await
+        };
+        let refusal = restore(false).await.expect_err("a stale snapshot needs no flag").to_string();
+        assert!(refusal.contains("stale") && refusal.contains("--allow-incomplete"), "{refusal}");
+        let examined =
+            synod_recovery::examine(&site.to.cluster, std::slice::from_ref(&file), Default::default()).await;
+        assert_eq!(examined.expect_err("a recovery needs no flag").to_string(), refusal);
+
+        restore(true).await.unwrap();
+        assert!(lines.contains("stale"), "{lines}");
         assert!(site.new.get("kept").await.unwrap().value.is_some());
     });
 }

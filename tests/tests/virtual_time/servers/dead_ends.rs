@@ -256,28 +256,44 @@ fn a_forced_start_reports_what_the_member_has_served_and_its_disks_lack() {
 }
 
 #[test]
-fn each_forced_start_names_a_bump_that_lifts_any_earlier_state_above_it() {
+fn a_forced_start_drops_a_member_that_was_added_just_before_a_crash() {
     for_seeds(async || {
-        let all = hosts::<3>();
-        let member = &all[0];
+        let all = hosts::<2>();
+        let [member, other] = &all;
         found(&all[..1], "").await;
-        for (starts, other) in (1..).zip(&all[1..]) {
-            // The flag counts only beside another member, and after a start without it.
-            member.restart("");
-            member.ready().await;
+        member.put("a", "").await;
+        let record = member.directory().join("member/member.json");
+        let before = std::fs::read(&record).unwrap();
+        member.insist("add", json!({"peerURLs": [other.peer_url()]})).await;
+        member.kill();
+        sleep(SECOND).await;
+        std::fs::write(&record, before).unwrap();
+
+        member.restart(FORCE);
+        member.ready().await;
+        assert_eq!(member.members().await.len(), 1, "the flag is ignored");
+    });
+}
+
+#[test]
+fn a_host_that_survives_twice_is_forced_twice_and_its_revisions_rise() {
+    for_seeds(async || {
+        let all = hosts::<2>();
+        let [member, other] = &all;
+        found(&all, "").await;
+        let mut seen = 0;
+        for _ in 0..2 {
             member.put("a", "").await;
-            member.insist("add", json!({"peerURLs": [other.peer_url()], "isLearner": true})).await;
-            sleep(2 * SECOND).await;
+            other.wipe();
             member.restart(FORCE);
             member.ready().await;
+            assert_eq!(member.members().await.len(), 1, "the flag is ignored");
 
             let answer = member.call("kv/put", json!({"key": "a"})).await;
-            let seen: u64 = answer["header"]["revision"].as_str().unwrap().parse().unwrap();
-            assert_eq!(seen / synod_recovery::REVISION_BUMP, starts);
-            let log = member.log();
-            let advice = log.rsplit_once("--bump-revision ").expect("no advice").1;
-            let bump: u64 = advice.split(',').next().unwrap().parse().unwrap();
-            assert!(bump > seen + 1_000_000_000, "a bump of {bump} after revision {seen}");
+            let revision: u64 = answer["header"]["revision"].as_str().unwrap().parse().unwrap();
+            assert!(revision > seen + 100_000, "revision {revision} follows {seen}");
+            seen = revision;
+            member.bring_in(other).await;
         }
     });
 }

@@ -4,6 +4,7 @@
 
 mod applications;
 mod choices;
+mod disasters;
 mod keys;
 mod pool;
 mod runbooks;
@@ -23,9 +24,9 @@ use synod_gateway::Server;
 use synod_link::host::{self, Host};
 use synod_operator::backup::{self, Target};
 use synod_operator::membership::{Edit, MemberAddress, reconfigure};
-use synod_operator::restore::{self, LoadOptions};
+use synod_operator::restore::{self, Plan};
 use synod_operator::{bootstrap, status};
-use synod_protocol::Cluster;
+use synod_protocol::{AcceptorId, Cluster};
 use tokio::time::{sleep, timeout};
 
 use super::until;
@@ -276,22 +277,27 @@ impl World {
 
     /// Starts another cluster on this host: a new one, or a drill with production's backup.
     async fn start_stranger(&mut self, host: u16) {
+        // A drill is refused at a member's address.
+        let can_drill = self.pool.kind != Kind::LikeEtcd && !self.members.contains_key(&host);
+        let is_drill = can_drill && self.random.random_bool(0.5);
+        self.start_stranger_or_drill(host, is_drill).await
+    }
+
+    async fn start_stranger_or_drill(&mut self, host: u16, is_drill: bool) {
         self.stop_stranger().await;
         let is_etcd = self.pool.kind == Kind::LikeEtcd;
         let has_our_name = !is_etcd && (self.pool.has_tls || self.random.random_bool(0.5));
         let would_be_twin = has_our_name && self.members.contains_key(&host);
-        let is_drill = !is_etcd && (would_be_twin || self.random.random_bool(0.5));
         let name = if has_our_name { PRODUCTION } else { "staging" };
-        let unit = Unit::new(name, host, &[host], if is_drill { Start::Joiner } else { Start::Founder });
+        let start = if is_drill || would_be_twin { Start::Joiner } else { Start::Founder };
+        let unit = Unit::new(name, host, &[host], start);
         tracing::info!(?unit, "TEST: a stranger");
         let file = self.pool.file(name, &[host]);
         self.pool.start(&unit);
         if is_drill {
-            let mut options = LoadOptions::default();
-            options.settings = Some(Default::default());
             let client = Client::connect(file.clone(), Options { deadline: PATIENT });
-            restore::load(&client, &file.limits, self.back_up().await, options, |_| {}).await.unwrap();
-        } else if self.pool.kind == Kind::Daemons {
+            restore::load(&client, self.back_up().await, Plan::default(), |_: &str| {}).await.unwrap();
+        } else if self.pool.kind == Kind::Daemons || would_be_twin {
             bootstrap::form(&file, PATIENT, |_, _| {}).await.unwrap();
         }
         self.name(&unit, "stranger").await;
@@ -402,19 +408,15 @@ impl World {
         self.members.keys().for_each(|host| self.pool.kill(*host));
         let mut new = self.members[&survivor].clone();
         if self.pool.kind == Kind::LikeEtcd {
-            if self.who != PRODUCTION {
-                // The flag counts again only after a start without it.
-                self.pool.start(&new);
-                sleep(BRIEF).await;
-            }
             self.pool.start(&Unit { start: Start::Forced, ..new.clone() });
         } else {
-            let rescue = synod_recovery::examine(&self.file(), &[new.directory], false).await.unwrap();
+            let rescue =
+                synod_recovery::examine(&self.file(), &[new.directory], Default::default()).await.unwrap();
             new = Unit::new(PRODUCTION, survivor, &[survivor], Start::Joiner);
             self.pool.start(&new);
             let file = self.pool.file(PRODUCTION, &[survivor]);
             let client = Client::connect(file.clone(), Options { deadline: PATIENT });
-            rescue.restore((&file, &Default::default()), &client, |_| {}).await.unwrap();
+            rescue.restore(&client, &Default::default(), |_| {}).await.unwrap();
         }
         let who = format!("{}+", self.who);
         self.name(&new, &who).await;
@@ -518,6 +520,31 @@ fn s13_a_drill_on_a_retired_host_takes_over_nothing() {
 }
 
 #[test]
+fn s13_a_drill_on_a_retired_host_stops_no_member_that_has_missed_the_retirement() {
+    for_several_seeds(2, async || {
+        let kind = each_of("DEPLOYMENT", &[Kind::Servers, Kind::Daemons]);
+        let mut world = World::without_callers(Pool::new(kind, false), &[1, 2, 3]).await;
+        world.add_member(4).await;
+        world.add_member(5).await;
+        world.pool.kill(2);
+        let remove = world.pool.file(PRODUCTION, &[1]).nodes().map(|(node, _)| node).collect();
+        let edit = Edit { remove, without: [AcceptorId(2)].into(), survive: Some(0), ..Edit::default() };
+        reconfigure(&world.file(), &edit, PATIENT, |_| {}).await.unwrap();
+        world.members.remove(&1);
+        world.start_stranger_or_drill(1, true).await;
+
+        // The drill answers before any member does.
+        world.pool.set_paused(&[3, 4, 5], true);
+        world.pool.start(&world.members[&2]);
+        sleep(BRIEF / 3).await;
+        world.pool.set_paused(&[3, 4, 5], false);
+        sleep(2 * BRIEF).await;
+        assert!(!world.pool.log(2).contains("S13"), "S13: a drill has stopped a role");
+        world.serves().await;
+    });
+}
+
+#[test]
 fn s13_endpoints_lead_only_to_the_cluster_that_answers_there() {
     for_several_seeds(1, async || {
         World::new(Kind::Servers, false, &[1, 2, 3]).await.call_a_far_cluster().await
@@ -545,27 +572,22 @@ fn s13_old_members_stop_at_their_successor_and_have_a_way_back() {
 }
 
 #[test]
-fn s13_a_pause_sends_no_new_client_to_a_drill_and_a_rehearsal_finds_production() {
+fn s13_a_pause_sends_no_new_client_to_a_drill() {
     for_several_seeds(1, async || {
         let mut world = World::new(Kind::Servers, true, &[1, 2, 3]).await;
-        world.start_stranger(1).await;
-        world.pool.set_paused(&[2, 3], true);
-        let new = Caller::of(world.file());
+        let file = world.file();
+        world.add_member(4).await;
+        world.remove_member(1).await;
+        world.start_stranger_or_drill(1, true).await;
+
+        world.pool.set_paused(&[2, 3, 4], true);
+        let new = Caller::of(file.clone());
         for _ in 0..5 {
             assert!(!new.is_served_by(PRODUCTION).await);
         }
-        let file = world.file();
         let endpoints = Endpoints::new(file.addresses()).protection(file.protection.clone());
         assert!(endpoints.discover().await.is_err(), "S13: one endpoint of three decides");
-        world.pool.set_paused(&[2, 3], false);
+        world.pool.set_paused(&[2, 3, 4], false);
         until("the new client", async || new.is_served_by(PRODUCTION).await).await;
-
-        world.stop_stranger().await;
-        let drill = world.pool.file(PRODUCTION, &[1]);
-        let rescue =
-            synod_recovery::examine(&drill, &[world.members[&1].directory.clone()], false).await.unwrap();
-        assert!(rescue.still_serving(&drill).await.is_some(), "S13: a rehearsal gets no warning");
-        world.pool.kill(2);
-        assert_eq!(rescue.still_serving(&drill).await, None);
     });
 }

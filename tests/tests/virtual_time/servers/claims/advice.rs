@@ -75,14 +75,14 @@ fn the_advised_recovery_rescues_a_cluster_that_has_lost_most_disks() {
         let text = status_text(&fleet).await;
         assert!(text.contains("`synod admin recover`") && !text.contains("--replace"), "{text}");
 
-        let rescue = synod_recovery::examine(&fleet.file, &[], false).await.unwrap();
+        let rescue = synod_recovery::examine(&fleet.file, &[], Default::default()).await.unwrap();
         fleet.indices().for_each(|index| fleet.kill(index));
         for index in fleet.indices().filter(|index| fleet.directory(*index).exists()) {
             std::fs::remove_dir_all(fleet.directory(index)).unwrap();
         }
         fleet.start_stopped();
         sleep(Duration::from_secs(1)).await;
-        rescue.restore((&fleet.file, &Default::default()), &fleet.client(), |_| {}).await.unwrap();
+        rescue.restore(&fleet.client(), &Default::default(), |_| {}).await.unwrap();
         assert_key_is_kept(&fleet).await;
     });
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use synod_client::{Client, KeyRange, Options};
 use synod_gateway::Server;
 use synod_link::host::{self, Host};
+use synod_operator::bootstrap;
 use synod_operator::membership::discover;
 use tokio::time::{sleep, timeout};
 
@@ -121,9 +122,11 @@ fn s13_a_client_that_chose_a_drill_stays_and_warns_when_production_is_back() {
         let mut world = production(Kind::Servers).await;
         let file = world.file();
         let members = world.members.clone();
-        let saved = world.save(false).await;
         let original = discover(&file, PATIENT).await.unwrap().id.to_string();
-        world.restore_on(&[1], &saved).await;
+        world.start_over(PRODUCTION, &[1], Start::Joiner);
+        world.start_members().await;
+        bootstrap::form(&world.file(), PATIENT, |_, _| {}).await.unwrap();
+        world.rename().await;
 
         let host = Host::add();
         let connect = async {
@@ -201,17 +204,12 @@ fn s13_no_client_follows_an_unrelated_etcd_at_all_its_addresses() {
 }
 
 #[test]
-fn s13_no_client_follows_a_restored_copy_at_a_minority_of_its_addresses() {
-    for_several_seeds(2, async || {
-        let mut world = production(either_kind_of_server()).await;
+fn s13_no_client_follows_a_copy_from_etcdutl_at_a_minority_of_its_addresses() {
+    for_seeds(async || {
+        let mut world = production(Kind::LikeEtcd).await;
         let applications = world.applications().await;
-        let is_etcd = world.pool.kind == Kind::LikeEtcd;
-        let saved = world.save(is_etcd).await;
-        if is_etcd {
-            world.restore_by_etcdutl_on(&[1, 4, 5], &saved).await;
-        } else {
-            world.restore_on(&[1, 4, 5], &saved).await;
-        }
+        let saved = world.save(true).await;
+        world.restore_by_etcdutl_on(&[1, 4, 5], &saved).await;
         applications.wait_in_vain_for(PRODUCTION).await;
     });
 }

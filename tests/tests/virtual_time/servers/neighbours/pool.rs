@@ -40,6 +40,8 @@ pub(super) enum Start {
     /// It waits for its operator.
     Joiner,
     Forced,
+    /// In etcd mode, it forms a cluster that waits for a restore.
+    Awaiting,
 }
 
 /// How a member is started, as its unit has said since its first day.
@@ -166,7 +168,7 @@ impl Pool {
             format!("--initial-cluster-token={name}"),
         ];
         match start {
-            Start::Founder => {}
+            Start::Founder | Start::Awaiting => {}
             Start::Joiner => flags.push("--initial-cluster-state=existing".into()),
             Start::Forced => flags.push("--force-new-cluster".into()),
         }
@@ -182,6 +184,9 @@ impl Pool {
         }
 
         let mut variables = BTreeMap::from([("SYNOD_SEGMENT_BYTES".into(), "65536".into())]);
+        if *start == Start::Awaiting {
+            variables.insert("SYNOD_AWAIT_RESTORE".into(), "1".into());
+        }
         if engine == Engine::Disk {
             variables.insert("SYNOD_ENGINE".into(), "disk".into());
         }

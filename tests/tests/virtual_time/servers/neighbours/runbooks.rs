@@ -7,17 +7,18 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rand::seq::SliceRandom;
+use serde_json::json;
 use synod_client::{Client, Options};
 use synod_link::host::{self, Host};
 use synod_operator::backup::{self, Target};
 use synod_operator::membership::HostReplacement;
-use synod_operator::restore::{self, LoadOptions};
+use synod_operator::restore::{self, Plan};
 use synod_protocol::Cluster;
 use tokio::time::{sleep, timeout};
 
 use super::super::{page, restored, until};
 use super::applications::{Applications, BOUND, endpoints_of, on, watch_news};
-use super::pool::{Kind, PRODUCTION, Pool, Start, Unit};
+use super::pool::{Kind, PRODUCTION, Pool, Start, Unit, call};
 use super::{BRIEF, Caller, PATIENT, World};
 use crate::parameters::{choose, each_of, has_tls};
 use crate::seeds::{folder, for_several_seeds};
@@ -71,7 +72,8 @@ impl Scene {
         let has_all_hardships = choose("ALL_HARDSHIPS", &[true], &[false]);
         let is_hard = || has_all_hardships || host::random();
 
-        // Clients follow a restore only if it has most of their addresses.
+        // New clients wait for silent hosts after a restore, and clients follow that of `etcdutl`
+        // only if it has most of their addresses.
         let most_dead = if runbook == Runbook::Recover { 2 } else { 1 };
         Scene {
             kind,
@@ -102,12 +104,12 @@ impl World {
         Cluster::read(self.members[&self.hosts()[0]].directory.join("member/cluster.toml")).unwrap()
     }
 
-    fn operator(&self) -> Client {
+    pub(super) fn operator(&self) -> Client {
         Client::connect(self.operators_file(), Options { deadline: PATIENT })
     }
 
     pub(super) async fn save(&self, is_for_etcd: bool) -> PathBuf {
-        let path = folder().join("saved");
+        let path = folder().join(format!("saved-{:08x}", host::random::<u32>()));
         let slot = backup::linearizable_slot(&self.operator()).await.unwrap();
         let target = Target::file(&path, is_for_etcd).unwrap();
         backup::back_up(&self.operators_file(), target, slot, |_| {}).await.unwrap();
@@ -137,14 +139,24 @@ impl World {
     }
 
     pub(super) async fn restore_on(&mut self, hosts: &[u16], saved: &Path) {
-        let start = if self.pool.kind == Kind::LikeEtcd { Start::Founder } else { Start::Joiner };
-        self.start_over(PRODUCTION, hosts, start);
-        self.start_members().await;
+        if self.pool.kind == Kind::LikeEtcd {
+            self.start_over(PRODUCTION, hosts, Start::Awaiting);
+            self.members.values().for_each(|unit| self.pool.start(unit));
+            until("the advice", async || self.pool.log(hosts[0]).contains("restore BACKUP")).await;
+            sleep(2 * BRIEF).await;
+            for request in ["kv/range", "kv/put"] {
+                let answer =
+                    call(&self.pool.address(hosts[0], 2379), BRIEF, request, json!({"key": "who"})).await;
+                assert_eq!(answer, None, "the empty store is served before the restore");
+            }
+        } else {
+            self.start_over(PRODUCTION, hosts, Start::Joiner);
+            self.start_members().await;
+        }
 
-        let mut options = LoadOptions::default();
-        options.settings = Some(Default::default());
-        let limits = self.operators_file().limits;
-        restore::load(&self.operator(), &limits, File::open(saved).unwrap(), options, |_| {}).await.unwrap();
+        restore::load(&self.operator(), File::open(saved).unwrap(), Plan::default(), |_: &str| {})
+            .await
+            .unwrap();
         self.rename().await;
     }
 
@@ -173,9 +185,10 @@ impl World {
             }
         } else {
             let file = self.file();
-            let rescue = synod_recovery::examine(&file, &[survivor.directory], false).await.unwrap();
+            let rescue =
+                synod_recovery::examine(&file, &[survivor.directory], Default::default()).await.unwrap();
             self.start_members().await;
-            rescue.restore((&file, &Default::default()), &self.operator(), |_| {}).await.unwrap();
+            rescue.restore(&self.operator(), &Default::default(), |_| {}).await.unwrap();
             self.rename().await;
         }
     }
