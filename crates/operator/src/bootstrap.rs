@@ -254,7 +254,7 @@ impl Descent {
             sources.iter().rev().for_each(|old| predecessors.push(DiskId::succeeding(*old, 0)));
         }
 
-        roster.set_sources(&sources, self.succession);
+        roster.set_sources(&sources, self.succession.map(|it| Succession { roster: roster.number, ..it }));
         roster.set_predecessors(&predecessors);
     }
 }
@@ -279,7 +279,7 @@ fn load_disk(cluster: &Cluster, old: Option<ClusterId>, formation: u128, accepto
     disk_for_load(old, (formation as u32).wrapping_add(rank as u32), host::random())
 }
 
-/// Like [`form_with`], for a cluster that is loaded up to `revision`, and serves nothing until then.
+/// Like [`form_with`], for a cluster that serves nothing until it is loaded up to `revision`.
 pub(crate) async fn form_for_load(
     cluster: &Cluster,
     settings: &Settings,

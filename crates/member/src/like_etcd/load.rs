@@ -67,7 +67,7 @@ impl Source {
         if let Source::OwnState(old) = self {
             let time_ms = host::unix_time().as_millis() as u64;
             descent.replaces = old.record.known.cluster;
-            descent.succession = Some(Succession { time_ms, backup: None, is_recovery: true });
+            descent.succession = Some(Succession { time_ms, backup: None, is_recovery: true, roster: 1 });
         }
         descent
     }

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_client::{CallError, Client, Options};
 use synod_link::host;
-use synod_operator::membership::{LastHistory, wait_for_backfill};
+use synod_operator::membership::{LastHistory, ReconfigurationError, copy_at_new_address, wait_for_backfill};
 use synod_protocol::cluster::{Protection, is_loopback};
 use synod_protocol::message::{FormStep, Formation, ReconfigReply, ReconfigRequest, Status};
 use synod_protocol::quorum::QuorumSystem;
@@ -245,6 +245,13 @@ async fn next_roster(
             }
             Some(_) => {}
         }
+    }
+
+    let cluster = registry.known().cluster;
+    if let Some(own) = cluster.filter(|_| moved.is_some())
+        && let Some(address) = copy_at_new_address(registry.file(), own, now, &roster).await
+    {
+        return Err(precondition(&ReconfigurationError::RestoredCopy(address).to_string()));
     }
 
     let announced = next.members.iter().filter(|member| !member.is_admitted);

@@ -9,14 +9,15 @@
 //! Reconfiguration is idempotent. An interrupted run can be repeated from any host, because each
 //! run compares the edit with the members that it finds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use synod_link::host;
 use synod_protocol::cluster::{Protection, is_loopback};
 use synod_protocol::message::{FormStep, Formation, ReconfigProgress, ReconfigReply, ReconfigRequest};
 use synod_protocol::{
-    AcceptorId, Cluster, ClusterVersion, DiskId, LearnerId, NodeId, ProposerId, Roster, Rosters,
+    AcceptorId, ClientId, Cluster, ClusterId, ClusterVersion, DiskId, LearnerId, NodeId, ProposerId, Roster,
+    Rosters,
 };
 use tokio::time::{Instant, sleep};
 
@@ -95,6 +96,9 @@ pub(super) async fn reconfigure_and_move(
         }
 
         keep_fault_tolerance(now, &next, edit.survive)?;
+        if let Some(address) = copy_at_new_address(file, membership.id, now, &next).await {
+            return Err(ReconfigurationError::RestoredCopy(address));
+        }
 
         let target = if is_same { (**now).clone() } else { next };
         if reported_number != Some(target.number) {
@@ -127,19 +131,41 @@ pub(crate) async fn amend_roster(
     let file = &ScopedCluster::of(file).affiliated();
     loop {
         let Membership { cluster, rosters, .. } = discover(file, rpc_timeout(timeout)).await?;
-        let mut next = (*rosters.now).clone();
+        let same = Roster { number: rosters.now.number + 1, ..(*rosters.now).clone() };
+        let mut next = same.clone();
         amend(&mut next);
-        if next == *rosters.now {
+        if next == same {
             return Ok(());
         }
 
-        next.number += 1;
         let current = file.with_cluster(&cluster);
         let edit = Edit { without: next.disks.keys().copied().collect(), ..Edit::default() };
         if drive_reconfiguration(&current, &rosters, next, &edit, timeout, &mut |_| {}).await?.is_some() {
             return Ok(());
         }
     }
+}
+
+/// An address that `next` adds to `now`, and at which a restored copy of the cluster `own` runs.
+/// The copy would become that cluster's successor there, and all members would stop (rule S13).
+pub async fn copy_at_new_address(
+    file: &Cluster,
+    own: ClusterId,
+    now: &Roster,
+    next: &Roster,
+) -> Option<String> {
+    let mut added = BTreeSet::from_iter(next.nodes().map(|(_, address)| address));
+    added.retain(|address| now.nodes().all(|(_, known)| known != *address));
+
+    for address in added {
+        let reply = synod_link::members_at(file, address, ClientId(host::random()));
+        if let Ok(Ok(Some(members))) = tokio::time::timeout(SHORT_TIMEOUT, reply).await
+            && members.supersedes(own, now).is_some()
+        {
+            return Some(address.clone());
+        }
+    }
+    None
 }
 
 /// Refuses a roster that tolerates fewer failures than the current one, unless it still tolerates

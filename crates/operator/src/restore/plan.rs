@@ -20,9 +20,9 @@ pub enum Purpose {
     Restore,
     /// `synod admin recover`.
     Recovery,
-    /// A member in etcd mode, which has formed its cluster itself. It loads its own recovered state,
-    /// or the output of `etcdutl snapshot restore`. That command keeps etcd's meaning: it has
-    /// accepted the file, and has decided whether revisions are skipped.
+    /// A member in etcd mode, which has formed its cluster itself. It loads its own recovered
+    /// state, or the output of `etcdutl snapshot restore`. That command keeps etcd's meaning: it
+    /// has accepted the file, and has decided whether revisions are skipped.
     MemberStart,
 }
 
@@ -59,8 +59,8 @@ impl Plan {
         lineage.source = backup.sources.first().copied();
         lineage.is_recovery = self.purpose == Purpose::Recovery || backup.origin.is_rescued;
 
-        // No file knows the terms of the clusters that were restored since it was made. The clock is
-        // above them all, since no cluster elects a leader each millisecond.
+        // No file knows the terms of the clusters that were restored since it was made. The clock
+        // is above them all, since no cluster elects a leader each millisecond.
         if backup.term < now_ms {
             lineage.base_round = now_ms;
         }
@@ -94,6 +94,7 @@ impl Plan {
                 time_ms: now_ms,
                 backup: Some(lineage.checksum),
                 is_recovery: lineage.is_recovery,
+                roster: 1,
             }),
         }
     }

@@ -66,7 +66,7 @@ fn s13_of_two_loads_with_a_common_source_only_the_older_is_superseded() {
         let mut profile = cluster(id, "a", "123");
         let mut roster = (*profile.rosters.now).clone();
         let sources = Vec::from_iter(sources.iter().copied().map(ClusterId));
-        roster.set_sources(&sources, Some(Succession { time_ms, backup, is_recovery: false }));
+        roster.set_sources(&sources, Some(Succession { time_ms, backup, is_recovery: false, roster: 1 }));
         roster.annotate(String::new(), []);
         assert_eq!(roster.sources(), sources);
         profile.rosters = Rosters::formed(roster);

@@ -110,7 +110,7 @@ impl Roster {
         self.disks.values().any(|disk| disk.succeeds(old)) || self.predecessors().contains(old)
     }
 
-    /// Whether this cluster was loaded later than that of `other`, and the two have a common source.
+    /// Whether this cluster was loaded later than that of `other`, and the two share a source.
     pub(crate) fn is_later_load_than(&self, other: &Roster) -> bool {
         let Some((own, others)) = self.succession().zip(other.succession()) else { return false };
         let has_same_backup = own.backup.is_some() && own.backup == others.backup;

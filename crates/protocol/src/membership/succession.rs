@@ -15,17 +15,19 @@ pub struct Succession {
     pub backup: Option<u64>,
     /// Whether a recovery did the load. Unlike a restore, it is known not to be a mere copy.
     pub is_recovery: bool,
+    /// The number of the first roster with this record. Only later rosters are membership changes.
+    pub roster: u64,
 }
 
 impl Succession {
     /// Parses the word that [`fmt::Display`] writes.
     pub(crate) fn parse(word: &str) -> Option<Succession> {
-        let (kind, rest) = word.split_once(':')?;
-        let (time_ms, backup) = rest.split_once(':')?;
+        let [kind, time_ms, backup, roster] = Vec::from_iter(word.split(':'))[..] else { return None };
         Some(Succession {
             time_ms: time_ms.parse().ok()?,
             backup: backup.parse().ok(),
             is_recovery: kind == "recovered",
+            roster: roster.parse().ok()?,
         })
     }
 }
@@ -34,6 +36,6 @@ impl fmt::Display for Succession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.is_recovery { "recovered" } else { "restored" };
         let backup = self.backup.map(|checksum| checksum.to_string()).unwrap_or_default();
-        write!(f, "{kind}:{}:{backup}", self.time_ms)
+        write!(f, "{kind}:{}:{backup}:{}", self.time_ms, self.roster)
     }
 }

@@ -29,8 +29,20 @@ pub(super) fn successor_of<'a>(
     own: &Profile,
     addresses: &BTreeSet<&str>,
 ) -> Option<&'a Profile> {
-    seen.clusters()
-        .find(|other| relation(own, other, seen.count_at(other, addresses) > 0) == Relation::Successor)
+    // No member dials the last learner. So the members would neither prevent a restore at its
+    // address nor stop for it, and such a restore is only a copy.
+    let roster = &own.rosters.now;
+    let mut dialed = addresses.clone();
+    if let Some(last) = roster.learners().last().and_then(|id| roster.addresses.get(&id.into()))
+        && roster.nodes().filter(|(_, address)| *address == last).count() == 1
+    {
+        dialed.remove(last.as_str());
+    }
+
+    seen.clusters().find(|other| {
+        let addresses = if other.is_recovered() { addresses } else { &dialed };
+        relation(own, other, seen.count_at(other, addresses) > 0) == Relation::Successor
+    })
 }
 
 fn fit(seen: &Sightings, cluster: &Profile, name: Option<&ClusterName>, addresses: &BTreeSet<&str>) -> Fit {

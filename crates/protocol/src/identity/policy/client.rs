@@ -241,7 +241,9 @@ impl ClientKnowledge {
 
         // The best cluster has only a minority of the seeds. That is plausible after a membership
         // change or a recovery. After a restore it isn't, because the cluster may be a test copy.
-        let is_unexplained = best.rosters.now.number == 1 && !best.is_recovered();
+        let roster = &best.rosters.now;
+        let has_changed = roster.number != roster.succession().map_or(1, |it| it.roster);
+        let is_unexplained = !has_changed && !best.is_recovered();
         let mut silent = self.seeds.client_facing_addresses();
         silent.retain(|seed| seen.is_silent(seed));
 

@@ -4,7 +4,9 @@
 //! A cluster is written `ID NAME ROSTER ANSWERING`, and an id of two digits was recovered from the
 //! first. More words may follow: `<ID` for a source, `#N` for etcd's cluster id, `changed` if its
 //! members have, `walled` if its acceptors can't be reached, and `named` if its roster spells the
-//! addresses in another way. `refuse HOSTS` are those that are down, but not silent.
+//! addresses in another way. `restored` makes a recovery a restore, whose record is in the roster
+//! that `changed` has made, and `grown` is a change after that. With `apart`, the last learner has
+//! address 5. `refuse HOSTS` are those that are down, but not silent.
 
 use std::sync::Arc;
 
@@ -31,6 +33,9 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("file", "", "1 a 345 3 changed", "Move 1 FewAddresses"),
     ("file", "", "2 a 145 145 <1", "Wait SilentAddresses"),
     ("file", "", "12 a 145 145 <1", "Move 12 FewAddresses"),
+    ("file", "", "12 a 145 145 <1 restored", "Wait SilentAddresses"),
+    ("file", "", "12 a 145 145 <1 changed restored", "Wait SilentAddresses"),
+    ("file", "", "12 a 145 145 <1 changed restored grown", "Move 12 FewAddresses"),
     ("file", "", "12 b 145 145 <1", "Refuse OtherName"),
     ("endpoints", "", "12 b 145 145 <1", "Move 12 FewAddresses"),
     ("endpoints", "", "1 a 1 1", "Wait SilentAddresses"),
@@ -41,6 +46,9 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("file", "1 a 123 123", "2 a 123 12 named", "Move 2 Replacement"),
     // A client leaves for a successor, or for its name at most of its members' addresses.
     ("file", "1 a 123 123", "1 a 123 23, 12 b 1 1", "Move 12 Successor"),
+    ("file", "1 a 123 123", "1 a 123 12, 12 a 3 3 restored", "Move 12 Successor"),
+    ("file", "1 a 123 123 apart", "1 a 123 123 apart, 12 a 5 5 restored", "Stay"),
+    ("file", "1 a 123 123 apart", "1 a 123 123 apart, 12 a 5 5", "Move 12 Successor"),
     ("file", "1 a 123 123", "2 a 123 12, 1 a 123 3", "Move 2 Replacement"),
     ("endpoints", "1 a 123 123", "2 a 123 23, 1 a 123 1", "Move 2 Replacement"),
     ("file", "1 a 123 123", "2 b 123 123", "Refuse TakenAddresses"),
@@ -135,7 +143,13 @@ fn profile(words: &[&str]) -> Profile {
     if words.contains(&"named") {
         roster.addresses.values_mut().for_each(|address| address.insert_str(0, "host"));
     }
-    roster.set_sources(&Vec::from_iter(numbers('<').map(|id| ClusterId(id.into()))), None);
+    if words.contains(&"apart") {
+        roster.addresses.insert(LearnerId(3).into(), "5".into());
+    }
+    let restore = crate::Succession { time_ms: 1, backup: None, is_recovery: false, roster: roster.number };
+    let sources = Vec::from_iter(numbers('<').map(|id| ClusterId(id.into())));
+    roster.set_sources(&sources, words.contains(&"restored").then_some(restore));
+    roster.number += u64::from(words.contains(&"grown"));
     profile
 }
 
