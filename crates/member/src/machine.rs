@@ -361,8 +361,8 @@ impl Machine {
             Some(_) => tasks([Task::TendPeers, Task::AwaitForgotten, Task::AwaitTwin]),
         };
 
-        let has_voting_peers = |home: &Home| !is_load && !home.record.is_sole_voter();
-        if home.as_ref().is_some_and(|home| has_voting_peers(home) && self.intent().defers_force(home)) {
+        let may_lack_quorum = |home: &Home| !is_load && (!is_sole_voter || home.has_unsaved_members);
+        if home.as_ref().is_some_and(|home| may_lack_quorum(home) && self.intent().defers_force(home)) {
             actions.push(Action::Do(Task::AwaitQuorum));
         }
 

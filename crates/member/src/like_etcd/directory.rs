@@ -167,7 +167,7 @@ impl DataDirectory {
             Some(record) if record.known.cluster.is_none() && self.is_legacy() => Content::HidesLegacy,
             Some(record) => {
                 let mut home = Home::new(member, record);
-                if config.forces_new_cluster() && home.record.known.list.members.len() == 1 {
+                if config.forces_new_cluster() && home.record.is_sole_voter() {
                     home.has_unsaved_members = home.journal_has_others();
                 }
                 Content::Home(home.into())

@@ -16,7 +16,7 @@ use synod_link::host;
 use synod_protocol::advice::{Deployment, LIKE_ETCD, Remedy};
 use synod_protocol::cluster::{Protection, Settings};
 use synod_protocol::member_key::MemberKey;
-use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, Predecessors, Roster, Slot, wire};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, Predecessors, Slot, wire};
 use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -245,8 +245,8 @@ pub(crate) struct Home {
     pub(crate) record: Record,
     /// Whether the directory was created by release 0.1.1.
     pub(crate) is_legacy: bool,
-    /// Whether the acceptor's journal lists other members, although the record doesn't. That is so
-    /// after a crash right after `member add`. It is checked only for `--force-new-cluster`.
+    /// Whether the acceptor's journal has members or voters that a sole voter's record lacks, after
+    /// a crash right after `member add` or `promote`. It is checked only for `--force-new-cluster`.
     pub(crate) has_unsaved_members: bool,
     /// The address at which programs on this host reach the member, if it is the cluster's only
     /// voter. No peer has to connect to such a member, so its advertised URL isn't required to
@@ -288,12 +288,16 @@ impl Home {
         key
     }
 
-    /// Whether the newest roster in the acceptor's journal, or the next one, has other members.
+    /// Whether the newest roster in the acceptor's journal, or the next one, has another voter, or
+    /// more members than the record.
     pub(super) fn journal_has_others(&self) -> bool {
         let journal = ReadOnly::open(self.directory_of(AcceptorId(self.record.number).into()));
         let votes = journal.ok().and_then(|disk| synod_recovery::read_journal(disk, Slot::ZERO));
-        let has_others = |roster: &Roster| MemberList::of(roster).is_some_and(|list| list.members.len() > 1);
-        votes.is_some_and(|votes| votes.rosters().all().any(|roster| has_others(roster)))
+        let has_others = |list: MemberList| {
+            !list.is_sole_voter(self.record.number)
+                || list.members.len() > self.record.known.list.members.len()
+        };
+        votes.is_some_and(|votes| votes.rosters().all().filter_map(|it| MemberList::of(it)).any(has_others))
     }
 
     /// Whether the member's cluster is known to have been formed.
