@@ -240,6 +240,11 @@ pub async fn load(
             "no revisions are skipped. If clients have seen later revisions than this file has, fencing tokens \
              go backwards and watches miss changes; in that case, restore it again with a revision bump",
         );
+    } else if min_skip > 0 && revisions::is_ahead_of_clock(lineage.loaded_revision(), now_ms) {
+        progress.warn(
+            "the bump puts the revisions ahead of the clock. A later restore of this file or of an older one \
+             needs at least the same bump, or it reuses revisions",
+        );
     }
 
     if raised_value_bytes > limits.value_bytes {

@@ -39,6 +39,11 @@ pub(super) fn continuation(revision: Revision, lineage: Option<Lineage>, bump: u
     })
 }
 
+/// Whether a load at `now_ms` that has only the clock to go by would stay below `revision`.
+pub(super) fn is_ahead_of_clock(revision: Revision, now_ms: u64) -> bool {
+    revision > continuation(Revision::ZERO, None, 0, now_ms)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -60,6 +65,9 @@ mod tests {
             assert_eq!(continuation(Revision(7), None, bump, NOW_MS), Revision(CLOCK));
         }
         assert_eq!(continuation(Revision(CLOCK + 7), loaded_at(CLOCK), 0, NOW_MS + 1), Revision(CLOCK + 100));
+        assert!(
+            !is_ahead_of_clock(Revision(CLOCK), NOW_MS) && is_ahead_of_clock(Revision(CLOCK + 1), NOW_MS)
+        );
     }
 
     #[test]
