@@ -43,7 +43,7 @@ use history_stream::HistoryStream;
 pub use keyless::KeylessState;
 #[doc(hidden)]
 pub use recovery::exact_moment;
-pub use recovery::{RecoveryWindow, key_history, recover_to, salvage, verify};
+pub use recovery::{RecoveryWindow, is_archive, key_history, recover_to, salvage, verify};
 
 /// Time between two polls for new changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -336,12 +336,12 @@ impl VerifyBackup {
             return self.verify(&self.file).map(|()| Exit::Ok);
         }
         let backups = series::backups_in(&self.file);
-        if backups.is_empty() {
-            return archive::verify(&self.file, self.output);
+        let mut exit = Exit::Ok;
+        if backups.is_empty() || synod_operator::archive::is_archive(&self.file) {
+            exit = archive::verify(&self.file, self.output)?;
         }
 
         // One corrupt file must not hide which of the others are intact.
-        let mut exit = Exit::Ok;
         for error in backups.iter().filter_map(|path| self.verify(path).err()) {
             eprintln!("synod: {error:#}");
             exit = Exit::Failed;

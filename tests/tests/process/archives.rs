@@ -86,6 +86,8 @@ async fn i23_a_moment_at_which_the_archiver_was_away_is_restored_as_another_hist
     old.compact(Revision(203)).await.unwrap();
     let mut running = archiver(&daemons, &[]).await;
     assert!(ended(&synod(&daemons, &["archive", path]).await, 1).contains("another `synod archive`"));
+    // The backups of another job don't hide the archive.
+    ended(&synod(&daemons, &["backup", "--keep=1", path]).await, 0);
     assert!(alone(&daemons, "verify-backup archive", 0).contains("revisions 1 to 203"));
     assert_eq!(alone(&daemons, "get --backup archive --at 102 gone", 0), at_revision("soon", 102));
     assert_eq!(alone(&daemons, "list --backup archive --at 50 --count", 0), at_revision("50\n", 50));

@@ -18,6 +18,12 @@ use super::keyless::KeylessState;
 use super::timeline::{Moment, Timeline};
 use crate::backup::{self, Reader};
 
+/// Whether `directory` has any base backup of an archive.
+pub fn is_archive(directory: &Path) -> bool {
+    let files = Files::list(directory, None);
+    files.map_or_else(|error| matches!(error, ArchiveError::OtherCluster), |files| !files.bases.is_empty())
+}
+
 /// Returns the last base before the recovery target `until`, and the changes from that base to the
 /// target.
 pub fn recover_to(directory: &Path, until: RecoveryTarget) -> Result<(File, Replay), ArchiveError> {

@@ -11,6 +11,7 @@ use anyhow::{Context, bail};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use synod_console::eprintln;
+use synod_operator::archive::is_archive;
 use synod_operator::backup::{Reader, verify};
 use synod_protocol::ClusterId;
 
@@ -189,7 +190,12 @@ pub(super) fn backups_in(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// The backup that `--keep` wrote last into `directory`. A copy of the directory may lack the link.
+/// If the directory also holds an archive, its name stands for the archive.
 pub(super) fn newest_in(directory: &Path) -> Option<PathBuf> {
+    if is_archive(directory) {
+        return None;
+    }
+
     let mut backups = backups_in(directory);
     let linked = fs::read_link(directory.join(LATEST)).ok().map(|name| directory.join(name));
     linked.filter(|path| backups.contains(path)).or_else(|| backups.pop())
