@@ -2,9 +2,9 @@
 # Cargo runs programs through this (.cargo/config.toml). A program of tests gets limits of time and memory, so that a
 # test which fails can't run for ever or stop the machine. SYNOD_TEST_MINUTES sets another time; 0 is no limit.
 case $1 in
-# In CI these may have to wait until the tests of real processes are over.
-*/deps/synod_model-* | */deps/simulation-*) minutes=30 gibibytes=8 ;;
-*/deps/process-* | */deps/virtual_time-* | */deps/synod_view-*) minutes=20 gibibytes=8 ;;
+# In CI, the last two may have to wait until the first is over.
+*/deps/process-* | */deps/synod_model-* | */deps/simulation-*) minutes=40 gibibytes=8 ;;
+*/deps/virtual_time-* | */deps/synod_view-*) minutes=20 gibibytes=8 ;;
 */deps/*) minutes=5 gibibytes=4 ;;
 *) exec "$@" ;;
 esac

@@ -164,12 +164,18 @@ idle=()
 # Some sandboxes don't offer this scheduling policy.
 ! chrt --idle 0 true 2>/dev/null || idle=(--use-idle-time)
 
+# .ci/run has a time limit, so it leaves these model checks and the slow planted bugs to `check.sh test`.
+largest_models=(worlds::s6_spares worlds::m2_m6_two_leaders worlds::m4_m5_)
+
 # Runs tests in one build for all: a copy of the code, with the planted bugs behind switches. Many tests wait, so more run at
 # once than there are cores.
 in_copy() {
     local skipped=()
     # .ci/run sets this variable when test.sh has passed.
-    [ -z "${SYNOD_TEST_SH_SECONDS:-}" ] || read -ra skipped < <(sed -n 's/^proofs=(\(.*\))$/\1/p' scripts/test.sh)
+    if [ -n "${SYNOD_TEST_SH_SECONDS:-}" ]; then
+        read -ra skipped < <(sed -n 's/^proofs=(\(.*\))$/\1/p' scripts/test.sh)
+        skipped+=("${largest_models[@]}")
+    fi
     skipped+=(not_in_ci_)
     cargo run --locked --bin synod-mutants -- "$@" "${idle[@]}" --test -- --include-ignored "${skipped[@]/#/--skip=}" \
         --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
@@ -235,7 +241,7 @@ run() {
         step build in_copy --part build
         # The copy's tests, with the long proofs and no bug. Beside them, each bug is switched on for its catchers.
         finish "${installing:-}"
-        SYNOD_SIMULATION_SEEDS=1000 step test in_copy --bugs --part others
+        SYNOD_SIMULATION_SEEDS=1000 step test in_copy --bugs ${SYNOD_TEST_SH_SECONDS:+--skip-slow} --part others
         # Load changes the outcome of the product's own timeouts, so real processes share only their idle time.
         finish "${building:-}"
         SYNOD_SIMULATION_SEEDS=1000 SYNOD_TORTURE_MINUTES=2 step processes in_copy --part processes

@@ -19,6 +19,8 @@ pub(crate) type Bugs = BTreeMap<String, Bug>;
 #[derive(Debug, Deserialize)]
 pub(crate) struct Bug {
     pub(crate) what: String,
+    #[serde(default)]
+    pub(crate) slow: bool,
     #[serde(flatten)]
     edit: Edit,
     #[serde(default)]

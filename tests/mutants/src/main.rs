@@ -36,6 +36,9 @@ struct Flags {
     /// Try the bugs of bugs.toml instead of random mistakes: all, or those named
     #[arg(long, num_args = 0.., value_name = "NAME", conflicts_with = "random")]
     bugs: Option<Vec<String>>,
+    /// With --bugs: leave out those that are marked as slow
+    #[arg(long, requires = "bugs")]
+    skip_slow: bool,
     /// With --bugs: instead of their catchers, try so many seeds of the simulator on each bug
     #[arg(long, value_name = "SEEDS", requires = "bugs", conflicts_with = "test")]
     simulate: Option<u64>,
@@ -102,6 +105,7 @@ fn planted(workshop: &Workshop, flags: &Flags) -> Result<bool> {
     };
     bugs.retain(|name, bug| {
         !bug.caught.is_empty()
+            && !(bug.slow && flags.skip_slow)
             && flags.bugs.as_ref().is_some_and(|names| names.is_empty() || names.contains(name))
     });
     if let Some(seeds) = flags.simulate {

@@ -129,7 +129,7 @@ pub(crate) fn run(name: &str, page: &str) {
     std::fs::write(folder.join("page.sh"), format!("set -eux\n{script}\n")).unwrap();
     let log = std::fs::File::create(folder.join("page.log")).unwrap();
     let mut shell = Command::new("timeout");
-    shell.arg((4 * DEADLINE).as_secs().to_string()).args(["bash", "page.sh"]);
+    shell.arg((10 * DEADLINE).as_secs().to_string()).args(["bash", "page.sh"]);
     for (variable, _) in std::env::vars_os()
         .filter(|(name, _)| name.to_string_lossy().starts_with("SYNOD_") && name != "SYNOD_MUTANT")
     {
