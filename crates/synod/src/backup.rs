@@ -265,9 +265,19 @@ pub(crate) fn read(
     path: &Path,
     at: Option<Moment>,
     keys: &KeyRange,
+    on_item: impl FnMut(KeyValue) -> anyhow::Result<()>,
+) -> anyhow::Result<Revision> {
+    read_opened(path, open_at(path, at)?, keys, on_item)
+}
+
+/// Like [`read`], for a backup from `path` that is open, and the changes to apply to it.
+pub(crate) fn read_opened(
+    path: &Path,
+    (file, replay): (File, Option<Replay>),
+    keys: &KeyRange,
     mut on_item: impl FnMut(KeyValue) -> anyhow::Result<()>,
 ) -> anyhow::Result<Revision> {
-    let ((file, replay), name) = (open_at(path, at)?, || name(path, "standard input"));
+    let name = || name(path, "standard input");
     let mut reader = Reader::of_file(file).with_context(name)?.with_replay(replay);
     while let Some(records) = reader.records().with_context(name)? {
         records

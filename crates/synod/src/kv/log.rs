@@ -77,12 +77,19 @@ impl Log {
         let gaps = archive::key_history(directory, &key, on_item);
         let gaps = gaps.with_context(|| directory.display().to_string())?;
 
+        // An archive's changes have no previous values, so read the one before the oldest change.
+        let moment = changes.back().map_or(archive::Moment::Latest, |(_, oldest)| {
+            archive::Moment::Revision(Revision(oldest.revision.0 - 1))
+        });
+        let (file, replay) =
+            archive::recover_to(directory, moment).with_context(|| directory.display().to_string())?;
         let mut record = None;
-        if changes.is_empty() {
-            crate::backup::read(directory, None, &KeyRange::one(key.clone()), |found| {
-                record = Some(found.record);
-                Ok(())
-            })?;
+        crate::backup::read_opened(directory, (file, Some(replay)), &KeyRange::one(key.clone()), |found| {
+            record = Some(found.record);
+            Ok(())
+        })?;
+        if let Some((_, oldest)) = changes.back_mut() {
+            oldest.before.clone_from(&record);
         }
         begin_after(&mut changes, Revision::ZERO, key, record);
 
