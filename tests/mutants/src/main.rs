@@ -104,9 +104,8 @@ fn planted(workshop: &Workshop, flags: &Flags) -> Result<bool> {
         }
     };
     bugs.retain(|name, bug| {
-        !bug.caught.is_empty()
-            && !(bug.slow && flags.skip_slow)
-            && flags.bugs.as_ref().is_some_and(|names| names.is_empty() || names.contains(name))
+        let is_skipped = bug.caught.is_empty() || bug.slow && flags.skip_slow;
+        !is_skipped && flags.bugs.as_ref().is_some_and(|names| names.is_empty() || names.contains(name))
     });
     if let Some(seeds) = flags.simulate {
         bugs.retain(|_, bug| !flags.hints || bug.first_seed().is_some());

@@ -40,7 +40,8 @@ pub(super) fn successor_of<'a>(
     }
 
     seen.clusters().find(|other| {
-        let addresses = if other.is_recovered() { addresses } else { &dialed };
+        let is_restore = other.rosters.now.succession().is_some_and(|it| !it.is_recovery);
+        let addresses = if is_restore { &dialed } else { addresses };
         relation(own, other, seen.count_at(other, addresses) > 0) == Relation::Successor
     })
 }
