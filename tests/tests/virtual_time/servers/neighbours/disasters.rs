@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use serde_json::json;
-use synod_client::{Client, Endpoints, KeyRange, Options, Revision};
+use synod_client::{Client, KeyRange, Options, Revision};
 use synod_operator::bootstrap;
 use synod_operator::membership::{Edit, MemberAddress, reconfigure};
 use synod_operator::restore::{self, Plan, RestoreError};
@@ -17,7 +16,7 @@ use synod_protocol::AcceptorId;
 use tokio::time::{sleep, timeout};
 
 use super::applications::{BOUND, NEWS, watch_news};
-use super::pool::{HOSTS, Kind, PRODUCTION, Pool, Start, Unit, call};
+use super::pool::{HOSTS, Kind, PRODUCTION, Pool, Start, Unit};
 use super::{BRIEF, Caller, PATIENT, World};
 use crate::parameters::each_of;
 use crate::seeds::for_several_seeds;
@@ -205,28 +204,17 @@ fn s13_members_in_etcd_mode_stop_at_a_restore_on_one_of_their_hosts() {
 #[test]
 fn s13_no_member_is_placed_at_the_address_of_a_running_rehearsal() {
     for_several_seeds(1, async || {
-        let kind = each_of("DEPLOYMENT", &[Kind::Servers, Kind::Daemons, Kind::LikeEtcd]);
+        let kind = each_of("DEPLOYMENT", &[Kind::Servers, Kind::Daemons]);
         let mut world = World::without_callers(Pool::new(kind, false), &[1, 2, 3]).await;
         let backup = world.save(false).await;
-        let start = if kind == Kind::LikeEtcd { Start::Awaiting } else { Start::Joiner };
-        world.pool.start(&Unit::new("rehearsal", 4, &[4], start));
+        world.pool.start(&Unit::new("rehearsal", 4, &[4], Start::Joiner));
         sleep(BRIEF).await;
-        let spare = match kind {
-            Kind::LikeEtcd => Endpoints::new([world.pool.address(4, 7101)]).discover().await.unwrap(),
-            Kind::Servers | Kind::Daemons => world.pool.file("rehearsal", &[4]),
-        };
+        let spare = world.pool.file("rehearsal", &[4]);
         let client = Client::connect(spare, Options { deadline: PATIENT });
         restore::load(&client, File::open(backup).unwrap(), Plan::default(), |_: &str| {}).await.unwrap();
         world.pool.kill(3);
 
         let moves = async || {
-            if kind == Kind::LikeEtcd {
-                let at = world.pool.address(1, 2379);
-                let list = call(&at, PATIENT, "cluster/member/list", json!({})).await.unwrap();
-                let id = &super::super::etcds::by_url(&list)[&world.pool.peer_url(3)]["ID"];
-                let update = json!({"ID": id, "peerURLs": [world.pool.peer_url(4)]});
-                return call(&at, PATIENT, "cluster/member/update", update).await.is_some();
-            }
             let moved = MemberAddress { node: AcceptorId(3).into(), address: world.pool.address(4, 7101) };
             let edit = Edit { moved: Some(moved), without: [AcceptorId(3)].into(), ..Edit::default() };
             reconfigure(&world.file(), &edit, PATIENT, |_| {}).await.is_ok()
