@@ -205,7 +205,7 @@ fn s13_members_in_etcd_mode_stop_at_a_restore_on_one_of_their_hosts() {
 fn s13_no_member_is_placed_at_the_address_of_a_running_rehearsal() {
     for_several_seeds(1, async || {
         let kind = each_of("DEPLOYMENT", &[Kind::Servers, Kind::Daemons]);
-        let mut world = World::without_callers(Pool::new(kind, false), &[1, 2, 3]).await;
+        let world = World::without_callers(Pool::new(kind, false), &[1, 2, 3]).await;
         let backup = world.save(false).await;
         world.pool.start(&Unit::new("rehearsal", 4, &[4], Start::Joiner));
         sleep(BRIEF).await;
