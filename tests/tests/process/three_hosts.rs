@@ -4,6 +4,7 @@
 //! of the compose file run on the same hosts.
 
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 use serde_json::Value;
 
@@ -118,6 +119,11 @@ fn on_three_hosts(name: &str, commands: &str) {
         synod_tests::skip("this system lets no user make network namespaces");
         return;
     }
+
+    // Two such sites at once overload a slow machine, so that TLS handshakes time out.
+    static SITE: Mutex<()> = Mutex::new(());
+    let _turn = SITE.lock().unwrap_or_else(PoisonError::into_inner);
+
     let (hosts, archives) = (include_str!("three_hosts/hosts.sh"), unpacked().display());
     let script = format!(
         "mkdir admin; cp -l '{archives}'/synod-*-linux.tar.gz admin
