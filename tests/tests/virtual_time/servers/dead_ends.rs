@@ -276,6 +276,37 @@ fn a_forced_start_drops_a_member_that_was_added_just_before_a_crash() {
 }
 
 #[test]
+fn a_repeated_force_drops_a_member_that_became_a_voter_just_before_a_crash() {
+    for_seeds(async || {
+        let all = hosts::<2>();
+        let [member, other] = &all;
+        found(&all, "").await;
+        member.put("a", "").await;
+        other.wipe();
+        member.restart(FORCE);
+        member.ready().await;
+
+        member.insist("add", json!({"peerURLs": [other.peer_url()]})).await;
+        sleep(SECOND).await;
+        let record = member.directory().join("member/member.json");
+        let before = std::fs::read(&record).unwrap();
+        other.join([member]);
+        other.ready().await;
+        sleep(5 * SECOND).await;
+        other.wipe();
+        member.kill();
+        sleep(SECOND).await;
+        std::fs::write(&record, before).unwrap();
+
+        member.restart(FORCE);
+        sleep(60 * SECOND).await;
+        let listed = member.call_within(5 * SECOND, "", "cluster/member/list", json!({})).await;
+        assert_eq!(listed["members"].as_array().map(Vec::len), Some(1), "the flag is ignored");
+        member.put("a", "").await;
+    });
+}
+
+#[test]
 fn a_host_that_survives_twice_is_forced_twice_and_its_revisions_rise() {
     for_seeds(async || {
         let all = hosts::<2>();
