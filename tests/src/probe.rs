@@ -48,5 +48,5 @@ async fn vouch(cluster: &Cluster, listener: &TcpListener, hello: &Hello) -> Link
 
 /// The status of `node`; `None` if it doesn't answer.
 pub async fn status(cluster: &Cluster, node: NodeId) -> Option<Status> {
-    synod::rpc::status(cluster, node, TIMEOUT).await.ok()
+    synod_operator::rpc::status(cluster, node, TIMEOUT).await.ok()
 }

@@ -8,7 +8,6 @@ use synod_journal::io_errors::ErrorClass;
 use synod_journal::{BatchLocation, Disk, Error, Options, Recovery, Replayed, Summary};
 use synod_protocol::wire;
 
-pub use crate::compat::in_inspect::*;
 use crate::durable::{Durable, Head};
 use crate::record::Record;
 use crate::vote_log::replay::{Replay, SegmentHead};

@@ -6,7 +6,6 @@
 
 mod acceptor;
 mod chunks;
-mod compat;
 mod config;
 mod corruption;
 #[cfg(feature = "daemon")]
@@ -26,7 +25,6 @@ mod vote_log;
 mod voting;
 
 pub use acceptor::Acceptor;
-pub use compat::*;
 pub use config::Config;
 pub use durable::{Durable, Head};
 pub use free_space::Space;

@@ -9,8 +9,6 @@ use std::hash::{Hash, Hasher};
 
 use synod_protocol::{Ballot, Value};
 
-pub use crate::compat::in_vote::*;
-
 /// The latest vote for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Voted {

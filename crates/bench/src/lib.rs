@@ -12,12 +12,9 @@
 //! | [`experiment`] | Has one module for each question, such as throughput, failover or overload. |
 
 pub mod case;
-mod compat;
 pub mod experiment;
 pub mod load;
 pub mod process;
 pub mod result;
 pub mod syscalls;
 pub mod system;
-
-pub use compat::*;

@@ -23,7 +23,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::case::{Case, RequestKind};
-pub use crate::compat::in_load::*;
 pub use crate::system::Service;
 
 /// The upper bound of the latency histogram, in microseconds.

@@ -13,8 +13,6 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use synod_supervisor::local_cluster::OwnedProcess;
 
-pub use crate::compat::in_process::*;
-
 /// The kind of a process in the system under test. Costs are reported for each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProcessKind {

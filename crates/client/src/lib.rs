@@ -112,7 +112,7 @@
 //! The calls of [`Client`] itself, such as [`Client::get`], [`Client::txn`], [`Client::list`] and
 //! [`Client::watch`], work on whole keys and owned bytes, and expose revisions, ranges and stale
 //! reads. [`Client::change_rights`] manages users. [`workload`] puts load on a cluster and checks
-//! every reply. [`session`] is the client's protocol logic without I/O, for simulators.
+//! every reply.
 
 mod admin;
 mod auth;
@@ -122,7 +122,6 @@ mod cache;
 mod client;
 mod clock;
 mod codec;
-mod compat;
 mod connect;
 mod connect_error;
 mod driver;
@@ -137,6 +136,8 @@ mod outcome;
 mod recipe_error;
 mod recipes;
 mod restore;
+// Public only for the simulator.
+#[doc(hidden)]
 pub mod session;
 mod stream;
 mod transaction;
@@ -149,7 +150,6 @@ pub use bytes::Bytes;
 pub use cache::{Cache, CacheSnapshot};
 pub use client::{Client, Options};
 pub use codec::{Codec, Encode, Json, Raw};
-pub use compat::*;
 pub use connect::Endpoints;
 pub use connect_error::ConnectError;
 #[doc(hidden)]
@@ -164,9 +164,6 @@ pub use namespace::{Changes, Entry, Namespace};
 pub use outcome::{At, CallError, CallResult, Committed, Failure, ReadResult, Response, Results};
 pub use recipe_error::RecipeError;
 pub use recipes::{Counter, FencingToken, Leader, Leadership, Lock, Observer, Ticket, WaitQueue};
-/// The messages that a [`session`] receives and sends, and all other types that Synod's processes
-/// share.
-pub use synod_protocol as protocol;
 pub use synod_protocol::cluster::{self, Cluster, ClusterError, Limits, Override, Protection, ReadError};
 pub use synod_protocol::command::{KeyMetadata, Outcome, Record, Refusal};
 pub use synod_protocol::message::{

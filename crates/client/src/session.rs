@@ -45,7 +45,6 @@ use synod_protocol::random::Random;
 use synod_protocol::rights::Actor;
 use synod_protocol::{Cluster, LearnerId, NodeId, Revision, Slot};
 
-pub use crate::compat::in_session::*;
 use crate::outcome::Failure;
 pub(crate) use down_reason::DownReason;
 pub use effect::Effect;

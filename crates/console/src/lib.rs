@@ -8,7 +8,6 @@
 mod audit_format;
 pub mod cluster;
 mod cluster_source;
-mod compat;
 pub mod duration;
 mod error_text;
 #[cfg(unix)]
@@ -39,7 +38,6 @@ use tracing_subscriber::fmt::format::{DefaultFields, Format};
 
 #[doc(hidden)]
 pub use cluster_source::{ClusterSource, ConflictingFlags};
-pub use compat::*;
 use log::Log;
 pub use metrics::MetricsPage;
 #[cfg(unix)]

@@ -27,7 +27,6 @@
 //! [`synod_process`] decides which peers to dial and to admit, and when; this crate does the I/O.
 
 mod certificate_check;
-mod compat;
 mod condition;
 mod config;
 mod data_dir;
@@ -59,7 +58,6 @@ mod startup_check;
 mod transport;
 mod verdict;
 
-pub use compat::*;
 #[doc(hidden)]
 pub use condition::{Condition, RoleReport};
 pub use config::{Arguments, ConfigError, LogFormat, RoleKind};

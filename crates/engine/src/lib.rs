@@ -15,7 +15,6 @@
 
 pub mod checkpoint_files;
 mod checkpoint_writer;
-mod compat;
 #[doc(hidden)]
 pub mod conversion;
 mod data_dir;
@@ -25,5 +24,4 @@ pub mod integrity;
 pub mod lsm;
 
 pub use checkpoint_writer::{CheckpointStep, CheckpointWriter};
-pub use compat::*;
 pub use lsm::{DiskSnapshot, DiskStorage, EngineError, Flusher, Options, VerifyReport, open, verify};

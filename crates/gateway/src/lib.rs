@@ -20,7 +20,6 @@ mod audit;
 mod auth;
 mod authentication;
 mod cluster;
-mod compat;
 #[doc(hidden)]
 pub mod composition;
 mod context;
@@ -51,7 +50,6 @@ mod util;
 mod version;
 mod watch;
 
-pub use compat::*;
 #[doc(hidden)]
 pub use server::authority::filter_authorities;
 #[doc(hidden)]

@@ -57,7 +57,6 @@ pub mod fault_injection;
 pub mod io_errors;
 pub mod memory;
 
-mod compat;
 mod disk;
 mod error;
 mod format;
@@ -74,7 +73,6 @@ mod segment_writer;
 #[path = "../../../tests/src/skip.rs"]
 mod skip;
 
-pub use compat::*;
 #[cfg(not(debug_assertions))]
 #[cfg(unix)]
 pub use directory::Directory;

@@ -18,7 +18,6 @@
 mod admission;
 mod apply;
 mod checkpoint;
-mod compat;
 mod config;
 #[cfg(feature = "daemon")]
 #[doc(hidden)]

@@ -6,7 +6,6 @@
 
 mod addressee;
 mod affiliation;
-mod compat;
 mod connection;
 mod discovery;
 mod dns;
@@ -32,7 +31,6 @@ mod trial;
 pub use addressee::Addressee;
 #[doc(hidden)]
 pub use affiliation::Affiliation;
-pub use compat::*;
 pub use connection::{Frame, FrameReader, Link, Received};
 #[doc(hidden)]
 pub use discovery::Scope;

@@ -31,7 +31,6 @@ pub use synod_store::history::{RecoveryTarget as Moment, Replay};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backup::{BackUpError, ReadError};
-pub use crate::compat::archive_aliases::*;
 use crate::history::{HistoryFetch, HistoryUnavailable};
 use crate::membership::{self, ReconfigurationError};
 use crate::scoped_cluster::ScopedCluster;

@@ -31,7 +31,6 @@ use synod_store::{SnapshotReader, SnapshotSummary};
 use tokio::time::Instant;
 
 use crate::chunk_fetcher::Rejected;
-pub use crate::compat::backup_aliases::*;
 use crate::rpc::RpcError;
 use crate::scoped_cluster::ScopedCluster;
 use crate::source::{Source, describe_lag};

@@ -22,7 +22,6 @@ use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, ClientId, Cluster, NodeId, Slot, SlotRange};
 use tokio::time::Instant;
 
-pub use crate::compat::explain_aliases::*;
 use crate::rpc::{Connection, RpcError};
 use crate::scoped_cluster::ScopedCluster;
 use clock_offsets::{ClockOffsets, Timestamp};

@@ -23,7 +23,6 @@ pub mod backup;
 pub mod bootstrap;
 pub mod certificates;
 mod chunk_fetcher;
-mod compat;
 mod defragment;
 mod divergence;
 pub mod explain;
@@ -48,7 +47,6 @@ pub mod text;
 mod upgrade;
 mod waiter;
 
-pub use compat::*;
 #[doc(hidden)]
 pub use defragment::{DefragmentError, defragment};
 pub use divergence::{Divergence, DivergenceError, divergence, trust};

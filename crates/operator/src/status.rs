@@ -34,7 +34,6 @@ use synod_protocol::{
 };
 use tokio::time::Instant;
 
-pub use crate::compat::status_aliases::*;
 use crate::membership;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;

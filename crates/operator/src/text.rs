@@ -1,8 +1,6 @@
 //! Escaping of keys and values. Bytes that a terminal can't show are written `\xNN`, and can be
 //! typed in the same way.
 
-pub use crate::compat::text_aliases::*;
-
 use std::fmt::Write;
 
 /// A text with an invalid escape or an unclosed quote.

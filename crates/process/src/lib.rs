@@ -20,7 +20,6 @@
 //! from a seed.
 
 mod coalescing;
-mod compat;
 mod error_counters;
 mod host;
 mod maintenance;
@@ -36,7 +35,6 @@ use synod_protocol::{Cluster, Control, Halt, NodeId, Pace};
 use tracing::debug;
 
 use coalescing::Grid;
-pub use compat::*;
 pub use error_counters::{ErrorCounters, RateLimitedCounter};
 pub use host::{ConnectionId, HostCommand, HostEvent, StepOutput};
 pub use maintenance::Maintenance;

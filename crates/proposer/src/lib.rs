@@ -18,7 +18,6 @@
 
 mod backpressure;
 mod cluster_version;
-mod compat;
 mod config;
 mod election;
 mod fair_queue;
@@ -53,7 +52,6 @@ use synod_protocol::{
 };
 use tracing::{debug, info};
 
-pub use compat::*;
 pub use config::Config;
 pub use election::campaign::Phase1;
 pub use election::phase1::{Phase1Result, Phase1Step};

@@ -26,7 +26,6 @@ use crate::tuning::{RETIRED, Tuning};
 use crate::version::ClusterVersion;
 pub use open_port::OpenPort;
 
-pub use crate::compat::in_cluster::*;
 pub use crate::limits::Limits;
 use crate::limits::MAX_VALUE_BYTES;
 #[doc(hidden)]

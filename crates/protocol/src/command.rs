@@ -20,7 +20,6 @@ mod refusal;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-pub use crate::compat::in_command::*;
 use crate::ids::{LeaseId, Slot};
 pub use crate::keys::{KeyMetadata, Record};
 use crate::rights::Actor;

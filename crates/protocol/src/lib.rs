@@ -29,7 +29,6 @@ mod backoff;
 pub mod cluster;
 mod codec;
 pub mod command;
-mod compat;
 mod control;
 pub mod fair_scheduling;
 mod halt;
@@ -71,7 +70,6 @@ pub use backoff::Backoff;
 pub use cluster::Cluster;
 #[doc(hidden)]
 pub use command::first_slot::{LOAD_SESSION, first_value};
-pub use compat::*;
 pub use control::{Control, Freshness, KeyDigest, StallReport, VersionReport};
 #[doc(hidden)]
 pub use control::{ControlEvent, Defragmentation, Receipt};

@@ -26,7 +26,6 @@ use crate::rights::Actor;
 use crate::txn::StepResult;
 use crate::value::{Entry, Value};
 
-pub use crate::compat::in_message::*;
 pub use crate::keys::{KeyRange, KeyValue};
 pub use address::{Address, Message};
 pub use attach::{Attach, AttachState};

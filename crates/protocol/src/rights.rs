@@ -14,7 +14,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::compat::in_rights::*;
 use crate::keys::KeyRange;
 use crate::version::ClusterVersion;
 #[doc(hidden)]

@@ -14,7 +14,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::advice::Deployment;
-pub use crate::compat::in_role::*;
 use crate::control::{Control, StallReport};
 use crate::fair_scheduling::CallerId;
 use crate::halt::{Halt, HaltCause};

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-pub use crate::compat::in_txn::*;
 use crate::ids::{LeaseId, Revision};
 use crate::keys::{KeyMetadata, KeyRange, KeyValue};
 use crate::version::BatchVersion;

@@ -20,7 +20,6 @@ pub use crate::codec::{
     CAP_BEFORE_HELLO, CAP_CLIENT, CAP_MEMBERS, CAP_PEER, checksum_of, encode_opaque, hash_of,
 };
 use crate::command::Command;
-pub use crate::compat::in_wire::*;
 use crate::control::Control;
 use crate::identity::Introduction;
 use crate::ids::NodeId;

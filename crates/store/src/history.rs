@@ -440,17 +440,6 @@ impl History {
         IndexReader { history: self }
     }
 
-    /// The entries in memory, if every change after `revision` is among them.
-    pub(crate) fn entries_in_memory(
-        &self,
-        revision: Revision,
-    ) -> Option<impl Iterator<Item = HistoryEntry<'_>>> {
-        let is_whole = self.first_in_memory().revision <= revision && !self.holes.are_open();
-        let closed = self.pages.iter().flat_map(|it| it.page.entries());
-        let entries = closed.chain(Entries::new(self.open.from, &self.open.body));
-        is_whole.then(|| entries.map(|(_, entry)| entry))
-    }
-
     /// The revision after which every change is retained.
     fn retained_after(&self) -> Revision {
         let stored = self.store.iter().filter_map(|store| store.first());

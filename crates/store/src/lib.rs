@@ -25,7 +25,6 @@ mod apply_state;
 mod archived;
 mod auth;
 mod command;
-mod compat;
 mod footprint;
 pub mod history;
 mod lease;
@@ -45,7 +44,6 @@ pub use archived::{ArchiveLoader, AssumedSessions};
 #[doc(hidden)]
 pub use auth::MAX_RIGHTS_BYTES;
 pub use auth::{Authorizer, Permission, permission_for_query};
-pub use compat::*;
 pub use history::{Change, History, HistoryEntry};
 #[doc(hidden)]
 pub use lease::MAX_LEASES;

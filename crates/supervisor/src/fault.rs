@@ -20,7 +20,6 @@ use futures::future::LocalBoxFuture;
 use synod_protocol::NodeId;
 use tokio::time::sleep;
 
-pub use crate::compat::in_fault::*;
 use crate::supervision::Supervisor;
 use crate::timeline::Event;
 pub use chaos::{Chaos, ChaosConfig, ChaosError};

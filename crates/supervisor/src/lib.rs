@@ -16,7 +16,6 @@
 //! behind: each daemon reads from a pipe, its lifeline, whose other end the supervisor holds.
 //! Nothing here takes part in the protocol, and no daemon depends on a supervisor.
 
-mod compat;
 mod control;
 pub mod fault;
 pub mod local_cluster;
@@ -28,7 +27,6 @@ pub mod timeline;
 pub mod torture;
 mod up;
 
-pub use compat::*;
 #[doc(hidden)]
 pub use control::ControlCommand;
 #[doc(hidden)]

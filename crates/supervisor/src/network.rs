@@ -28,7 +28,6 @@ use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
-pub use crate::compat::in_network::*;
 pub(crate) use guests::Guests;
 pub(crate) use partition::Partition;
 pub(crate) use relays::Relays;

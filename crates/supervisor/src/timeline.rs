@@ -10,8 +10,6 @@ use serde::Serialize;
 use synod_console::println;
 use synod_protocol::Ballot;
 
-pub use crate::compat::in_timeline::*;
-
 const PLAIN: &str = "0";
 const RED: &str = "31";
 const GREEN: &str = "32";

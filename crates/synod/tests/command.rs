@@ -276,20 +276,20 @@ fn the_operators_futures_are_send() {
     fn is_send(_: impl Send) {}
     let _ = |cluster: &synod_protocol::Cluster, edit, target, key| {
         is_send(bootstrap::form(cluster, Duration::ZERO, |_, _| {}));
-        is_send(synod::membership::reconfigure(cluster, edit, Duration::ZERO, |_| {}));
-        is_send(synod::overview(cluster));
-        is_send(synod::status::status(cluster));
-        is_send(synod::upgrade(cluster, Duration::ZERO, |_| {}));
-        is_send(synod::divergence(cluster));
-        is_send(synod::explain::last_minute(cluster, 1));
-        is_send(synod::explain::slot_trace(
+        is_send(synod_operator::membership::reconfigure(cluster, edit, Duration::ZERO, |_| {}));
+        is_send(synod_operator::overview(cluster));
+        is_send(synod_operator::status::status(cluster));
+        is_send(synod_operator::upgrade(cluster, Duration::ZERO, |_| {}));
+        is_send(synod_operator::divergence(cluster));
+        is_send(synod_operator::explain::last_minute(cluster, 1));
+        is_send(synod_operator::explain::slot_trace(
             cluster,
             Default::default(),
-            synod::explain::Stopwatch::start(),
+            synod_operator::explain::Stopwatch::start(),
             None,
         ));
-        is_send(synod::backup::back_up(cluster, target, Default::default(), |_| {}));
-        is_send(synod::history::key_history(cluster, key, Default::default(), |_, _| {}));
+        is_send(synod_operator::backup::back_up(cluster, target, Default::default(), |_| {}));
+        is_send(synod_operator::history::key_history(cluster, key, Default::default(), |_, _| {}));
     };
 }
 

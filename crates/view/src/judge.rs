@@ -29,7 +29,6 @@ use std::time::Duration;
 use synod_console::duration::seconds;
 use synod_protocol::random::Random;
 
-pub use crate::compat::judge::*;
 use crate::play::count;
 use crate::trace::Trace;
 use habits::Habits;

@@ -20,5 +20,3 @@ pub mod play;
 #[cfg(not(target_family = "wasm"))]
 pub mod server;
 pub mod trace;
-
-mod compat;

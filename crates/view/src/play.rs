@@ -23,7 +23,6 @@ mod tests;
 mod two_phase;
 mod verdict;
 
-pub use crate::compat::play::*;
 pub use lesson::Lesson;
 #[cfg(all(unix, feature = "live"))]
 pub(crate) use recording::{Recording, open};

@@ -8,7 +8,8 @@ use synod_tests::{DEADLINE, Daemons};
 use crate::command::synod;
 
 async fn events(daemons: &Daemons, node: impl Into<NodeId>) -> Option<TraceReply> {
-    let mut conversation = synod::rpc::connect(&daemons.cluster, node.into(), DEADLINE).await.ok()?;
+    let mut conversation =
+        synod_operator::rpc::connect(&daemons.cluster, node.into(), DEADLINE).await.ok()?;
     conversation.events(TraceRequest { every: u64::MAX, ..TraceRequest::default() }).await.ok()
 }
 

@@ -62,9 +62,11 @@ async fn i22_older_revisions_and_their_times_outlive_stops_and_kills() {
             );
             assert!(changes(&client, 0, newest).await.unwrap() == before, "{engine}, round {round}");
             let (key, mut times) = ("k7".into(), Vec::new());
-            synod::history::key_history(&daemons.cluster, &key, Revision(newest), |us, _| times.push(us))
-                .await
-                .unwrap();
+            synod_operator::history::key_history(&daemons.cluster, &key, Revision(newest), |us, _| {
+                times.push(us)
+            })
+            .await
+            .unwrap();
             assert_eq!(times.len(), usize::from(round) + 1);
             assert!(times.iter().all(|us| (began_us..written_us).contains(us)), "not when they were chosen");
         }

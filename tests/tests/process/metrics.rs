@@ -209,7 +209,7 @@ async fn a_process_that_still_loads_lives_and_asks_for_time_and_keeps_its_caller
         assert!(code == 503 && text.contains("loading its data"), "{code} {text}");
         writeln!(slow.stdin.as_ref().unwrap()).unwrap();
     };
-    tokio::join!(synod::rpc::status(&daemons.cluster, p1, DEADLINE), probes).0.unwrap();
+    tokio::join!(synod_operator::rpc::status(&daemons.cluster, p1, DEADLINE), probes).0.unwrap();
     assert!(slow.wait().unwrap().success());
 }
 

@@ -7,7 +7,6 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
-mod compat;
 mod dials;
 mod files;
 mod paxos_core;
@@ -241,27 +240,6 @@ fn modules_of_a_crate_are_layered() {
     ];
     // One use of the root, both edges of one cycle, and one type in four files.
     hold(structure::modules_are_layered, &bad, 4);
-}
-
-#[test]
-fn no_other_code_uses_released_names() {
-    let compat = "pub use crate::New as Old; pub mod gone {} pub(crate) mod in_a { pub fn former() {} pub type Was = u8; }
-        impl New { pub fn fits(&self) {} pub fn open() {} pub const FIRST: u8 = 1; }";
-    let bad = [
-        ("crates/store/src/compat.rs", compat),
-        ("crates/store/src/lib.rs", "pub use compat::*; pub struct New;"),
-        ("crates/store/src/a.rs", "pub use crate::compat::in_a::*; fn f(_: Was) {}"),
-        ("crates/store/src/a/b.rs", "use super::former;"),
-        ("crates/store/src/c.rs", "use crate::{New, Old};"),
-        ("crates/engine/src/d.rs", "use synod_store::a; fn f() { assert!(a::former()) }"),
-        ("crates/engine/src/e.rs", "fn f(_: synod_store::gone::Any) {}"),
-        ("tests/tests/f.rs", "fn f(new: synod_store::New) { new.fits() }"),
-        ("tests/tests/g.rs", "use synod_store::New; fn f() { New::open(New::FIRST) }"),
-        ("crates/client/src/lib.rs", "pub use synod_store::a;"),
-        ("tests/tests/h.rs", "use synod_client::a::Was;"),
-        ("tests/tests/fine.rs", "use synod_store::a; struct Old; fn open(former: Old) { former.open(a::g) }"),
-    ];
-    hold(compat::released_names_are_unused, &bad, 9);
 }
 
 /// A test that prints the word by itself, or is ignored in silence, would pass CI without running.

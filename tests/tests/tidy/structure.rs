@@ -2,7 +2,7 @@
 //! circles, and a type's methods stand in few files.
 //!
 //! Paths are read from the source text and followed through re-exports to the module that defines
-//! the item. Tests and `compat.rs` are left out.
+//! the item. Tests are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -208,7 +208,7 @@ pub(crate) fn modules_are_layered(files: &Files) -> Vec<String> {
         let parts = path.split('/').filter(|part| *part != "mod");
         let path: Path =
             if ["lib", "main"].contains(&path) { Path::new() } else { parts.map(Into::into).collect() };
-        if !path.iter().any(|part| ["tests", "compat", "bin"].contains(&part.as_str())) {
+        if !path.iter().any(|part| ["tests", "bin"].contains(&part.as_str())) {
             crates.entry(name).or_default().0.entry(path).or_default().read(file, text);
         }
     }

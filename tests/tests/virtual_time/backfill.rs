@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use synod::membership::{self, Edit};
 use synod_client::{Client, KeyRange};
+use synod_operator::membership::{self, Edit};
 use synod_protocol::random::Random;
 use synod_protocol::{HistoryExtent, LearnerId, Revision};
 use synod_tests::DEADLINE;
@@ -37,7 +37,8 @@ async fn write(daemons: &Daemons) -> Client {
 
 async fn wait_for_extent(daemons: &Daemons, id: LearnerId, holds: impl Fn(HistoryExtent) -> bool) {
     let extent = async |daemons: &Daemons| {
-        let mut connection = synod::rpc::connect(&daemons.cluster, id.into(), DEADLINE).await.ok()?;
+        let mut connection =
+            synod_operator::rpc::connect(&daemons.cluster, id.into(), DEADLINE).await.ok()?;
         connection.freshness().await.ok()??.history.filter(|extent| holds(*extent))
     };
     daemons.wait_for("the backfill", extent).await;

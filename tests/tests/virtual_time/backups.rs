@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use serde_json::json;
-use synod::archive;
-use synod::backup::{self, Reader, Target};
-use synod::membership::Edit;
-use synod::restore::{Plan, RestoreError, load};
 use synod_client::KeyRange;
 use synod_client::rights::RightsChange;
 use synod_link::{Listener, Socket, host};
+use synod_operator::archive;
+use synod_operator::backup::{self, Reader, Target};
+use synod_operator::membership::Edit;
+use synod_operator::restore::{Plan, RestoreError, load};
 use synod_protocol::{AcceptorId, LearnerId, ProposerId, Slot};
 use synod_tests::DEADLINE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, split};

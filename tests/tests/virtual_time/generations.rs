@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use synod::archive::{self, Moment};
-use synod::backup::{self, Reader, Target};
-use synod::membership::{self, Edit, MemberAddress};
-use synod::restore::{self, RestoreError, load};
 use synod_client::{Client, Options, Refusal};
+use synod_operator::archive::{self, Moment};
+use synod_operator::backup::{self, Reader, Target};
+use synod_operator::membership::{self, Edit, MemberAddress};
+use synod_operator::restore::{self, RestoreError, load};
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::KeyRange;
 use synod_protocol::rights::{Access, Actor, RightsChange};

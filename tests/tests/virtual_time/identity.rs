@@ -30,8 +30,10 @@ fn s12_an_acceptor_with_an_empty_directory_does_not_vote_and_says_what_to_do() {
             })
             .await;
         // The cluster was formed with a1's old disk, and can't be formed again with the new one.
-        let refused =
-            synod::bootstrap::form(&daemons.cluster, DEADLINE, |_, _| {}).await.unwrap_err().to_string();
+        let refused = synod_operator::bootstrap::form(&daemons.cluster, DEADLINE, |_, _| {})
+            .await
+            .unwrap_err()
+            .to_string();
         says(&refused, &["a1"]);
         let status = daemons.status(A1).await;
         assert!(matches!(status, Some(Status::Acceptor(acceptor)) if acceptor.formation == Formation::Empty));

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
-use synod::archive::{self, Moment};
-use synod::restore::{Plan, RestoreError, load};
 use synod_client::{Client, Failure, Refusal, Revision};
+use synod_operator::archive::{self, Moment};
+use synod_operator::restore::{Plan, RestoreError, load};
 use synod_protocol::{AcceptorId, MAX_VALUE_BYTES};
 use tokio::time::sleep;
 

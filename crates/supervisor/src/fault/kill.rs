@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::chaos::Chaos;
 use super::{Fault, inject, names, names_with_verb};
-pub use crate::compat::in_fault_kill::*;
 use crate::supervision::{ClusterState, Supervisor, Tolerance, serves};
 
 /// Timeout for the election of the next leader.

@@ -15,7 +15,6 @@ use synod_protocol::{AcceptorId, LearnerId, NodeId, Slot};
 use tokio::time::timeout;
 
 use super::Fault;
-pub use crate::compat::in_fault_wipe::*;
 use crate::local_cluster::LocalCluster;
 use crate::supervision::{ClusterState, Supervisor};
 

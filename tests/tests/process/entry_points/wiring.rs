@@ -53,7 +53,7 @@ impl Site {
         for id in site.daemons.cluster.acceptors.keys() {
             site.daemons.wait_for("an acceptor", async |daemons| daemons.status(*id).await).await;
         }
-        synod::bootstrap::form(&Cluster::read(site.file(ADMIN_HOST)).unwrap(), DEADLINE, |_, _| {})
+        synod_operator::bootstrap::form(&Cluster::read(site.file(ADMIN_HOST)).unwrap(), DEADLINE, |_, _| {})
             .await
             .unwrap();
         site.wiring.network.set_admin_links_open(false);

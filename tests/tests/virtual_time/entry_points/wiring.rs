@@ -42,7 +42,8 @@ impl Site {
         let daemons = daemons.serving().await;
         if let Protection::Tls(keys) = &daemons.cluster.protection {
             for user in users {
-                synod::certificates::make_for_user(&daemons.cluster, keys, user, SystemTime::now()).unwrap();
+                synod_operator::certificates::make_for_user(&daemons.cluster, keys, user, SystemTime::now())
+                    .unwrap();
             }
         }
         Site { gateways: Vec::new(), wiring: Rc::clone(&daemons.hosts), operator: daemons.client(), daemons }

@@ -4,11 +4,11 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-use synod::restore::{Plan, load};
 use synod_client::Revision;
 use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use synod_gateway::api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use synod_gateway::etcd_client::EtcdClient;
+use synod_operator::restore::{Plan, load};
 use synod_protocol::{AcceptorId, LearnerId};
 use tokio::time::sleep;
 

@@ -8,9 +8,9 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use flate2::read::GzEncoder;
 use hyper::Request;
 use serde_json::Value;
-use synod::restore::{Plan, RestoreError, load};
 use synod_client::rights::{Access, RightsChange};
 use synod_operator::backup::Reader;
+use synod_operator::restore::{Plan, RestoreError, load};
 use synod_protocol::{AcceptorId, LearnerId};
 
 use super::*;

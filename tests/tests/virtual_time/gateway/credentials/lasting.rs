@@ -152,10 +152,10 @@ fn a7_waiters_whose_token_ends_leave_no_key() {
 }
 
 /// Shows the learner a card as a gateway of release 0.1.0 does, until the result is dropped.
-async fn old_gateway(callers: &Callers) -> synod::rpc::Connection {
+async fn old_gateway(callers: &Callers) -> synod_operator::rpc::Connection {
     let card = Member { name: "old".into(), client_ur_ls: vec!["http://old".into()], ..Member::default() };
     let mut learner =
-        synod::rpc::connect(&callers.daemons.cluster, LearnerId(1).into(), DEADLINE).await.unwrap();
+        synod_operator::rpc::connect(&callers.daemons.cluster, LearnerId(1).into(), DEADLINE).await.unwrap();
     learner.status_and_cards(&Bytes::from(card.encode_to_vec())).await.unwrap();
     learner
 }
@@ -189,7 +189,7 @@ fn a7_unsigned_tokens_end_for_good_with_the_last_old_gateway_and_signed_ones_sta
 
         // The old gateway is the last to leave, and the learner must still keep the signing keys.
         callers.gateways.clear();
-        synod::status::status(&callers.daemons.cluster).await;
+        synod_operator::status::status(&callers.daemons.cluster).await;
         drop(old);
         callers.restart_gateways(0).await;
         assert!(works(&mut callers, &signed).await, "the signing keys are lost");
