@@ -13,7 +13,7 @@ use synod_protocol::message::{
     Accept, Accepted, AcceptorStatus, Fetch, Fetched, FormStep, Status, ToAcceptor, ToClient, ToLearner,
     ToProposer,
 };
-use synod_protocol::role::{Delay, NamedTimer, ProtocolViolation, Role};
+use synod_protocol::role::{Delay, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::value::Entry;
@@ -33,10 +33,6 @@ use crate::standing_probes::{Answer, Probe, StandingProbes};
 use crate::timer::{Out, Timer};
 use crate::voting::{DiskLimits, PendingReply, RosterOutcome, Voting, check_ballot_owner};
 use crate::{chunks, disk_positions};
-
-/// The timer that retries the deferred votes. It fires after the current batch. Between batches,
-/// `VoteLog` preallocates journal space for the votes that didn't fit.
-const PREALLOCATED: NamedTimer = NamedTimer::new("preallocated");
 
 /// An acceptor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -131,7 +127,7 @@ impl Acceptor {
         // Defer the entries that didn't fit on the disk. They are handled again later, as if the
         // network had delayed them.
         if !unfit.is_empty() && self.free_space.defer(Accept { ballot, chosen, floor, entries: unfit }) {
-            effects.set_named_timer(PREALLOCATED, Delay::exactly(1));
+            effects.set_timer(Timer::Preallocated, Delay::exactly(1));
         }
     }
 
@@ -412,15 +408,14 @@ impl Role for Acceptor {
         }
     }
 
-    fn on_timer(&mut self, timer: Timer, _effects: &mut Out) {
+    fn on_timer(&mut self, timer: Timer, effects: &mut Out) {
         match timer {
             Timer::LeaderSilent => self.detector.on_timer(),
-        }
-    }
-
-    fn on_named_timer(&mut self, _preallocated: NamedTimer, effects: &mut Out) {
-        for accept in self.free_space.take_deferred() {
-            self.on_accept(accept, effects);
+            Timer::Preallocated => {
+                for accept in self.free_space.take_deferred() {
+                    self.on_accept(accept, effects);
+                }
+            }
         }
     }
 

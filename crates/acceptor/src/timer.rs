@@ -13,4 +13,6 @@ pub(crate) type Out = Effects<Record, Timer>;
 pub enum Timer {
     /// The leader of the promised ballot has sent nothing for an election timeout.
     LeaderSilent,
+    /// The journal may have preallocated more space, so the deferred Accepts are tried again.
+    Preallocated,
 }

@@ -42,7 +42,7 @@ use synod_store::{Permission, StateMachine, Storage, permission_for_query};
 use crate::query::busy;
 use crate::state::State;
 use crate::timer::Out;
-pub(crate) use fair_scheduling::{Job, MAX_STEP_BYTES, MemoryOwner, QUEUED_TIMER};
+pub(crate) use fair_scheduling::{Job, MAX_STEP_BYTES, MemoryOwner};
 use fair_scheduling::{SMALL_READ_BYTES, Scheduler};
 use hints::Hints;
 use reply_budget::ReplyBudget;

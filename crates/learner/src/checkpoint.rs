@@ -13,7 +13,7 @@
 //! log. So they survive the loss of either set of disks.
 
 use synod_protocol::message::Chosen;
-use synod_protocol::role::{Delay, NamedTimer};
+use synod_protocol::role::Delay;
 use synod_protocol::tuning::{Tuning, journal_bytes};
 use synod_protocol::{ClusterId, Revision, Slot};
 use synod_store::{StateMachine, StateSnapshot, Storage};
@@ -23,8 +23,6 @@ use crate::disk_full::DiskFullBackoff;
 use crate::state::{Corruption, State};
 use crate::timer::{Out, Timer};
 
-/// The timer of timed checkpoints.
-pub(crate) const TIMED_CHECKPOINT: NamedTimer = NamedTimer::new("timed checkpoint");
 /// Timed checkpoints are postponed by one interval for every this many leases, leased keys and
 /// sessions. For example, with 50,000 such items a checkpoint is due after three intervals. The
 /// reason is that every checkpoint rewrites all these items, even unchanged ones.
@@ -149,7 +147,7 @@ impl Checkpoints {
 
     pub(crate) fn set_timer(&self, effects: &mut Out) {
         if let Some(ms) = self.interval_ms {
-            effects.set_named_timer(TIMED_CHECKPOINT, Delay::exactly(ms));
+            effects.set_timer(Timer::Checkpoint, Delay::exactly(ms));
         }
     }
 

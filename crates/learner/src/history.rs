@@ -25,9 +25,8 @@ use synod_store::{StateMachine, Storage};
 use crate::state::State;
 use crate::timer::Out;
 use backfill::Backfill;
-pub(crate) use backfill::{BACKFILL_TIMER, Readiness};
+pub(crate) use backfill::Readiness;
 pub(crate) use fetch::on_history_fetch;
-pub(crate) use indexer::INDEX_TIMER;
 use indexer::Indexer;
 pub(crate) use scan::{
     cursor_after, defer_miss, hide_compacted, max_scan_bytes, read_error_result, unchanged_until,

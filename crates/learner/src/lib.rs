@@ -48,7 +48,7 @@ use synod_protocol::message::{
     Attach, Chosen, Consistency, Fetched, QueryKind, StateHashes, Status, StreamMode, ToClient, ToLearner,
     ToProposer,
 };
-use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
+use synod_protocol::role::{Delay, Never, ProtocolViolation, Role, TimerKind};
 use synod_protocol::transport::handshake::{Members, NodeIdentity, SocketAddr};
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
@@ -58,17 +58,14 @@ use synod_protocol::{
 use synod_store::Storage;
 use tracing::{debug, info};
 
-use admission::{Job, QUEUED_TIMER};
+use admission::Job;
 use apply::ApplyLoop;
 pub use apply::Stall;
 pub use checkpoint::Checkpoint;
-use checkpoint::TIMED_CHECKPOINT;
 pub use config::Config;
 use divergence::MAX_CHAINS_PER_MESSAGE;
-use history::{BACKFILL_TIMER, INDEX_TIMER};
 pub use learner::Learner;
 use read::{GetHandler, PendingRead, QueryContext, QuorumReply, RangeQueries, ReadKind};
-use replication::RELAY_TIMER;
 pub use restart::Restart;
 use session::SessionExpiry;
 use state::Corruption;
@@ -645,20 +642,13 @@ impl<S: Storage> Role for Learner<S> {
                 self.range_queries.on_tick(keep_ms, effects);
                 self.history.keep_for_lists(self.range_queries.oldest_listed());
             }
-        }
-    }
-
-    fn on_named_timer(&mut self, timer: NamedTimer, effects: &mut Out) {
-        if timer == RELAY_TIMER {
-            self.on_relay_timer(effects);
-        } else if timer == TIMED_CHECKPOINT {
-            self.checkpoints.on_interval(&self.state.machine, effects);
-        } else if timer == QUEUED_TIMER {
-            self.admission.on_queued_timer(effects);
-        } else if timer == BACKFILL_TIMER {
-            self.history.drive_backfill(&mut self.state, effects, |backfill, _| backfill.on_pause_over());
-        } else if timer == INDEX_TIMER {
-            self.history.on_index_timer(&self.state, effects);
+            Timer::Relay => self.on_relay_timer(effects),
+            Timer::Checkpoint => self.checkpoints.on_interval(&state.machine, effects),
+            Timer::QueuedQueries => self.admission.on_queued_timer(effects),
+            Timer::Backfill => {
+                self.history.drive_backfill(&mut self.state, effects, |backfill, _| backfill.on_pause_over());
+            }
+            Timer::HistoryIndex => self.history.on_index_timer(state, effects),
         }
     }
 
@@ -754,12 +744,11 @@ impl<S: Storage> Role for Learner<S> {
         }
     }
 
-    fn is_routine(&self, timer: Timer) -> bool {
-        matches!(timer, Timer::Subscribe | Timer::Compare)
-    }
-
-    fn is_named_routine(&self, timer: NamedTimer) -> bool {
-        timer == RELAY_TIMER
+    fn timer_kind(&self, timer: Timer) -> TimerKind {
+        match timer {
+            Timer::Subscribe | Timer::Compare | Timer::Relay => TimerKind::Routine,
+            _ => TimerKind::Plain,
+        }
     }
 
     fn gives_way(&self) -> bool {

@@ -39,7 +39,7 @@ use catch_up::{CatchUp, POLL};
 pub(crate) use demand::Demand;
 use lag::{Lag, Position};
 use log::{ConflictingValue, Log};
-pub(crate) use relay::{RELAY_TIMER, Relay};
+pub(crate) use relay::Relay;
 
 /// The learner's log, and the fetching of the slots that it lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -107,7 +107,6 @@ impl Driver {
         batch(&mut self.learner, &mut effects);
         self.learner.end_of_batch(&mut effects);
         let (released, controls) = effects.release_all(&mut NothingToPersist).unwrap();
-        // Named timers are left out: a test fires those that it is about.
         self.controls = controls.map(|controls| controls.messages).unwrap_or_default();
         for order in released.timers {
             match order {

@@ -36,4 +36,14 @@ pub enum Timer {
     Removed,
     /// Fair scheduling: requests wait for the next round, so another step follows at once.
     Share,
+    /// Relay: check whether the leader is heard, and otherwise ask a peer for chosen slots.
+    Relay,
+    /// Checkpoints: the interval is over, so write one if the state has changed.
+    Checkpoint,
+    /// Fair scheduling: tell the clients whose queries are still queued.
+    QueuedQueries,
+    /// Backfill: the pause after a chunk of a peer's history is over.
+    Backfill,
+    /// History: index the next part.
+    HistoryIndex,
 }

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::random::Random;
-use synod_protocol::role::{ControlEffects, Delay, Effects, NamedTimer, Persist, Role, TimerCommand};
+use synod_protocol::role::{ControlEffects, Delay, Effects, Persist, Role, TimerCommand, TimerKind};
 use synod_protocol::{Cluster, Control, Halt, NodeId, Pace};
 use tracing::debug;
 
@@ -56,7 +56,6 @@ pub struct Process<R: Role> {
     pub network: Network,
     /// The role's timers.
     pub timers: Timers<R::Timer>,
-    named_timers: Timers<NamedTimer>,
     /// When the disk counts as idle, for [`Maintenance::on_idle`]. `Duration::MAX` while it has no
     /// such work left.
     idle_at: Duration,
@@ -78,15 +77,7 @@ impl<R: Role> Process<R> {
             network.learn_members(now, members);
         }
 
-        Process {
-            role,
-            network,
-            timers: Timers::default(),
-            named_timers: Timers::default(),
-            idle_at: now,
-            grid: None,
-            halt: None,
-        }
+        Process { role, network, timers: Timers::default(), idle_at: now, grid: None, halt: None }
     }
 
     /// Coalesces routine timers and pings. `origin` is the wall clock's time at the host's time
@@ -121,7 +112,7 @@ impl<R: Role> Process<R> {
     /// When [`Process::wake`] and [`Process::maintain`] must run, if nothing arrives before.
     #[inline]
     pub fn wake_at(&self) -> Duration {
-        self.timers.wake_at().min(self.named_timers.wake_at()).min(self.network.wake_at()).min(self.idle_at)
+        self.timers.wake_at().min(self.network.wake_at()).min(self.idle_at)
     }
 
     /// Whether a timer of the role may be due.
@@ -140,18 +131,20 @@ impl<R: Role> Process<R> {
         clock: impl Fn() -> Duration,
     ) -> Result<Option<StepOutput>, D::Error> {
         self.wake_network(now);
-        let (due, named) = (self.timers.due(now), self.named_timers.due(now));
-        if due.is_empty() && named.is_empty() && !self.network.has_notifications() {
+        let due = self.timers.due(now);
+        if due.is_empty() && !self.network.has_notifications() {
             return Ok(None);
         }
+
         let mut batch = Effects::default();
-        due.into_iter().for_each(|(_, timer)| self.role.on_timer(timer, &mut batch));
-        for (deadline, timer) in named {
-            let lag_ms = now.saturating_sub(deadline).as_millis() as u64;
-            let mut pace = Pace::new(lag_ms, self.network.shortest_quorum_trip_ms());
-            pace.sync_ms = self.network.quorum_sync_ms();
-            self.role.on_pace(pace);
-            self.role.on_named_timer(timer, &mut batch);
+        for (deadline, timer) in due {
+            if self.role.timer_kind(timer) == TimerKind::Measured {
+                let lag_ms = now.saturating_sub(deadline).as_millis() as u64;
+                let mut pace = Pace::new(lag_ms, self.network.shortest_quorum_trip_ms());
+                pace.sync_ms = self.network.quorum_sync_ms();
+                self.role.on_pace(pace);
+            }
+            self.role.on_timer(timer, &mut batch);
         }
         self.notify_role(&mut batch);
         self.role.end_of_batch(&mut batch);
@@ -317,8 +310,10 @@ impl<R: Role> Process<R> {
         }
 
         for command in released.timers {
-            let is_routine = matches!(command, TimerCommand::Set(timer, _) if self.role.is_routine(timer));
-            let grid = if is_routine { self.grid } else { None };
+            let grid = match command {
+                TimerCommand::Set(timer, _) if self.role.timer_kind(timer) == TimerKind::Routine => self.grid,
+                TimerCommand::Set(..) | TimerCommand::Cancel(_) => None,
+            };
             self.timers.apply(command, |delay| deadline(now, delay, grid, network.random()));
         }
 
@@ -352,12 +347,6 @@ impl<R: Role> Process<R> {
         self.network.send_controls(control.messages);
         for peer in control.hang_ups {
             self.network.disconnect(now, peer, "closed by this process");
-        }
-        for command in control.timers {
-            let is_routine =
-                matches!(command, TimerCommand::Set(timer, _) if self.role.is_named_routine(timer));
-            let grid = if is_routine { self.grid } else { None };
-            self.named_timers.apply(command, |delay| deadline(now, delay, grid, self.network.random()));
         }
     }
 

@@ -16,15 +16,13 @@ fn delays_are_drawn_between_their_bounds() {
     assert!((5..=8).all(|ms| drawn_us.iter().any(|us| (us + 500) / 1_000 == ms)), "{drawn_us:?}");
 }
 
-/// A role that answers a control message with itself, once its named timer has fired.
+/// A role that answers a control message with itself, once its timer has fired.
 #[derive(Default)]
 struct Echo {
     rosters: Rosters,
     waiting: Vec<(NodeId, Control)>,
     version: Option<ClusterVersion>,
 }
-
-const LATER: NamedTimer = NamedTimer::new("later");
 
 impl Role for Echo {
     type Message = ();
@@ -35,7 +33,6 @@ impl Role for Echo {
     fn on_message(&mut self, _: NodeId, (): (), _: &mut Batch<Self>) -> Result<(), ProtocolViolation> {
         Ok(())
     }
-    fn on_timer(&mut self, (): (), _: &mut Batch<Self>) {}
     fn on_link(&mut self, _: NodeId, _: bool, _: &mut Batch<Self>) {}
     fn end_of_batch(&mut self, _: &mut Batch<Self>) {}
     fn standing(&self) -> NodeIdentity {
@@ -51,11 +48,10 @@ impl Role for Echo {
         effects: &mut Batch<Self>,
     ) -> Result<(), ProtocolViolation> {
         self.waiting.push((from, control));
-        effects.set_named_timer(LATER, Delay::exactly(7));
+        effects.set_timer((), Delay::exactly(7));
         Ok(())
     }
-    fn on_named_timer(&mut self, timer: NamedTimer, effects: &mut Batch<Self>) {
-        assert_eq!(timer, LATER);
+    fn on_timer(&mut self, (): (), effects: &mut Batch<Self>) {
         self.waiting.drain(..).for_each(|(to, control)| effects.send_control(to, control));
     }
     fn on_cluster_version(&mut self, version: ClusterVersion) {
@@ -82,7 +78,7 @@ fn control(node: &mut Process<Echo>, index: u64, control: Control) -> Vec<(NodeI
 }
 
 #[test]
-fn a_role_has_control_messages_and_named_timers() {
+fn a_role_has_control_messages_and_timers() {
     let client = ClientId(1).into();
     let mut node = echo(&[client]);
     assert_eq!(control(&mut node, 0, Control::AskDivergence), []);

@@ -32,7 +32,7 @@ mod link_probe;
 mod succession;
 
 use synod_protocol::message::{Propose, ProposeRefusal};
-use synod_protocol::role::{Delay, NamedTimer};
+use synod_protocol::role::Delay;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, Control, Handicap, HandoverNote, MoveReply, NodeId, Pace, Placement,
@@ -43,16 +43,11 @@ use tracing::{info, warn};
 use crate::backpressure::refuse;
 use crate::config::Config;
 use crate::election::pre_vote::Precedence;
-use crate::timer::Out;
+use crate::timer::{Out, Timer};
 pub(crate) use bottleneck::Backlog;
 use link_probe::{LinkProbe, Targets};
 use succession::{Reason, Succession};
 
-/// The periodic timer, which by default fires about every 100 ms. At each tick, every proposer
-/// measures its delay, and the leader checks whether a candidate should take over.
-pub(crate) const TICK: NamedTimer = NamedTimer::new("succession");
-/// The timer that fires when the other proposer of a handover hasn't done its step in time.
-pub(crate) const TIMEOUT: NamedTimer = NamedTimer::new("handover");
 /// A candidate reports to the leader once in this many ticks.
 const REPORT_TICKS: u64 = 5;
 /// After a leader has stepped down because its links were the bottleneck, it doesn't campaign for
@@ -227,8 +222,8 @@ impl Handover {
     /// A proposer detects throttling by this timer firing late. A fixed interval could fall in step
     /// with the period of a CPU quota, and would then never be late.
     pub(crate) fn set_tick(times: Timeouts, effects: &mut Out) {
-        effects.set_named_timer(
-            TICK,
+        effects.set_timer(
+            Timer::Succession,
             Delay::between(times.succession_tick_ms() / 2, 3 * times.succession_tick_ms() / 2),
         );
     }
@@ -418,7 +413,7 @@ impl Handover {
         let timeout_ms = situation.times.patience_ms()
             + situation.times.disk_delay_ms()
             + 2 * self.distance_ms(to, situation);
-        effects.set_named_timer(TIMEOUT, Delay::exactly(timeout_ms));
+        effects.set_timer(Timer::Handover, Delay::exactly(timeout_ms));
     }
 
     /// The usual round-trip time from a candidate to a quorum of acceptors, as the candidate has
@@ -511,10 +506,10 @@ impl Handover {
         if self.step == Step::Idle {
             self.step = Step::Holding(Vec::new(), 0);
         }
-        effects.set_named_timer(TIMEOUT, Delay::exactly(situation.times.patience_ms()));
+        effects.set_timer(Timer::Handover, Delay::exactly(situation.times.patience_ms()));
     }
 
-    /// Handles [`TIMEOUT`]. That timer is never cancelled, so the handover may already be over.
+    /// Handles [`Timer::Handover`]. That timer is never cancelled, so the handover may already be over.
     pub(crate) fn on_timeout(&mut self, situation: &Situation, effects: &mut Out) {
         self.refuse_held(situation.other_leader(), effects);
         self.on_successor_failed(situation, effects);

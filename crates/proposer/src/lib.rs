@@ -43,7 +43,7 @@ use synod_protocol::message::{
     Accepted, Fetched, Promise, Propose, ProposeRefusal, Status, StreamMode, Subscribe, ToClient, ToLearner,
     ToProposer,
 };
-use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
+use synod_protocol::role::{Delay, Never, ProtocolViolation, Role, TimerKind};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
@@ -598,17 +598,6 @@ impl Role for Proposer {
         Ok(())
     }
 
-    fn on_named_timer(&mut self, timer: NamedTimer, effects: &mut Out) {
-        if timer == handover::TIMEOUT {
-            return self.handover.on_timeout(&self.situation(), effects);
-        }
-        if let Phase::PreVote(pre_vote) = &mut self.phase {
-            pre_vote.on_tick(&self.rosters, self.config.tuning.times);
-        }
-        let action = self.handover.on_tick(&self.situation(), effects);
-        self.act(action, effects);
-    }
-
     fn on_pace(&mut self, pace: Pace) {
         self.handover.on_pace(pace);
     }
@@ -666,7 +655,14 @@ impl Role for Proposer {
             Timer::Heartbeat => self.heartbeat(effects),
             Timer::Heal => self.on_heal_timer(effects),
             Timer::Check => self.on_check_timer(effects),
-            Timer::Turn => {}
+            Timer::Succession => {
+                if let Phase::PreVote(pre_vote) = &mut self.phase {
+                    pre_vote.on_tick(&self.rosters, self.config.tuning.times);
+                }
+                let action = self.handover.on_tick(&self.situation(), effects);
+                self.act(action, effects);
+            }
+            Timer::Handover => self.handover.on_timeout(&self.situation(), effects),
             Timer::Thrifty => {
                 if let Phase::Leading(leader) = &mut self.phase {
                     leader.on_flush_timer(&self.subscribers, &self.config.tuning, effects);
@@ -779,8 +775,12 @@ impl Role for Proposer {
         self.quiescence.allow(peer, is_allowed);
     }
 
-    fn is_routine(&self, timer: Timer) -> bool {
-        self.phase.is_routine(timer)
+    fn timer_kind(&self, timer: Timer) -> TimerKind {
+        match timer {
+            Timer::Succession | Timer::Handover => TimerKind::Measured,
+            _ if self.phase.is_routine(timer) => TimerKind::Routine,
+            _ => TimerKind::Plain,
+        }
     }
 
     fn spare_disks(&self) -> Option<SpareDisks> {

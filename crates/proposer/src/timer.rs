@@ -24,6 +24,9 @@ pub enum Timer {
     Check,
     /// Flush: the leader sends what it deferred for spare acceptors and for late learners.
     Thrifty,
-    /// No proposer sets this timer: fair scheduling needs no clock.
-    Turn,
+    /// About every 100 ms, each proposer measures its delay, and the leader checks whether a
+    /// candidate should take over.
+    Succession,
+    /// The other proposer of a handover hasn't done its step in time.
+    Handover,
 }

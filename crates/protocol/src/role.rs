@@ -85,10 +85,7 @@ pub trait Role {
         Ok(())
     }
 
-    /// A timer set with [`Effects::set_named_timer`] has fired.
-    fn on_named_timer(&mut self, _timer: NamedTimer, _effects: &mut Effects<Self::Record, Self::Timer>) {}
-
-    /// A named timer is about to fire, and the process runs at this pace.
+    /// A [measured](TimerKind::Measured) timer is about to fire, and the process runs at this pace.
     fn on_pace(&mut self, _pace: Pace) {}
 
     /// The members' sites and priorities have changed.
@@ -233,17 +230,9 @@ pub trait Role {
         false
     }
 
-    /// Whether this timer only repeats routine work, so that the host may move it to a nearby
-    /// moment at which others fire too.
-    #[doc(hidden)]
-    fn is_routine(&self, _timer: Self::Timer) -> bool {
-        false
-    }
-
-    /// The same for a named timer.
-    #[doc(hidden)]
-    fn is_named_routine(&self, _timer: NamedTimer) -> bool {
-        false
+    /// What the host does for this timer, besides firing it.
+    fn timer_kind(&self, _timer: Self::Timer) -> TimerKind {
+        TimerKind::Plain
     }
 
     /// Says whether the connection that has just opened to a daemon allows
@@ -343,6 +332,18 @@ impl Delay {
     }
 }
 
+/// What the host does for a timer, besides firing it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimerKind {
+    /// Nothing.
+    Plain,
+    /// It only repeats routine work, so the host may move it to a nearby moment at which others
+    /// fire too.
+    Routine,
+    /// Just before it fires, the host reports how late it is.
+    Measured,
+}
+
 /// Starts, restarts or stops one timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TimerCommand<T> {
@@ -352,26 +353,12 @@ pub enum TimerCommand<T> {
     Cancel(T),
 }
 
-/// A timer in addition to those of [`Role::Timer`], whose released enums are frozen. A role
-/// declares one as a constant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NamedTimer(&'static str);
-
-impl NamedTimer {
-    /// The timer with this name, which no other timer of the role may have.
-    pub const fn new(name: &'static str) -> NamedTimer {
-        NamedTimer(name)
-    }
-}
-
 /// The effects for which [`Released`] has no field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct ControlEffects {
     /// Control messages, in order. They leave before the other messages of their batch.
     pub messages: Vec<(NodeId, Control)>,
-    /// Commands for named timers, in order.
-    pub timers: Vec<TimerCommand<NamedTimer>>,
     /// The peers whose connections are closed, with all that still waits to be sent on them.
     #[doc(hidden)]
     pub hang_ups: Vec<NodeId>,
@@ -454,16 +441,6 @@ impl<R, T> Effects<R, T> {
         self.control.get_or_insert_default().hang_ups.push(peer.into());
     }
 
-    /// Starts or restarts a named timer.
-    pub fn set_named_timer(&mut self, timer: NamedTimer, delay: Delay) {
-        self.control.get_or_insert_default().timers.push(TimerCommand::Set(timer, delay));
-    }
-
-    /// Stops a named timer.
-    pub fn cancel_named_timer(&mut self, timer: NamedTimer) {
-        self.control.get_or_insert_default().timers.push(TimerCommand::Cancel(timer));
-    }
-
     /// Ends the process. `why` should say what the operator must do. The first reason counts.
     pub fn halt(&mut self, why: impl Into<String>) {
         self.halt_for(HaltCause::Unusable.because(why));
@@ -497,7 +474,7 @@ impl<R, T> Effects<R, T> {
     }
 
     /// Makes the records durable, then returns the messages and timers, with the control messages
-    /// and named timers if there are any. After an error, nothing leaves.
+    /// if there are any. After an error, nothing leaves.
     ///
     /// Holes are filled first, so they get the votes from before this batch.
     #[inline]

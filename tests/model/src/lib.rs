@@ -3,10 +3,10 @@
 //!
 //! The model runs the `Acceptor`, `Proposer` and `Learner` that ship, through `Role` and
 //! `Effects::release_all` ([`acceptor`], [`proposer`], [`learner`]). Messages are lost, repeated
-//! and reordered. Timers fire at any moment. [`control`] says what becomes of control messages and
-//! named timers. An acceptor's disk has durable and pending records, and a crash keeps any prefix
-//! of the pending ones. A ghost ([`history`]) remembers what was ever voted for, asked for and
-//! chosen, and checks every step. A panic of a role counts as a broken rule, with its text.
+//! and reordered. The timers that a world names fire at any moment. [`control`] says what becomes
+//! of control messages. An acceptor's disk has durable and pending records, and a crash keeps any
+//! prefix of the pending ones. A ghost ([`history`]) remembers what was ever voted for, asked for
+//! and chosen, and checks every step. A panic of a role counts as a broken rule, with its text.
 //!
 //! | bound | where |
 //! |---|---|

@@ -10,7 +10,7 @@ use synod_protocol::message::{
     Message, PhaseName, Propose, ProposerStatus, ReconfigRequest, Status, StreamMode, Subscribe, ToAcceptor,
     ToClient, ToLearner, ToProposer,
 };
-use synod_protocol::role::{Effects, NamedTimer, Never, NothingToPersist, Role, TimerCommand};
+use synod_protocol::role::{Effects, Never, NothingToPersist, Role, TimerCommand};
 use synod_protocol::{
     AcceptorId, Ballot, Control, Fitness, HandoverNote, LearnerId, NodeId, ProposerId, Rosters, Slot,
     SlotRange,
@@ -290,7 +290,7 @@ impl ProposerCell {
         for _ in 0..100 {
             if !self.role.delays_stop() {
                 self.on_note(HandoverNote::Candidate(fitness));
-                self.role.on_named_timer(NamedTimer::new("succession"), &mut Out::default());
+                self.role.on_timer(Timer::Succession, &mut Out::default());
             }
         }
         assert!(self.role.delays_stop(), "a leader ignores a higher priority");

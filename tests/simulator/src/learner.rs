@@ -16,7 +16,7 @@ use synod_learner::{Config, Timer};
 use synod_process::{Batch, Process};
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::ToLearner;
-use synod_protocol::role::{NamedTimer, Never, ProtocolViolation, Role};
+use synod_protocol::role::{Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{ClusterId, ClusterVersion, Control, LearnerId, NodeId, Rosters, Slot};
@@ -92,7 +92,6 @@ impl Role for Learner {
         on_cluster(cluster: ClusterId);
         on_rosters(rosters: &Rosters);
         on_timer(timer: Timer);
-        on_named_timer(timer: NamedTimer);
         on_control(from: NodeId, control: Control) -> Result<(), ProtocolViolation>;
         on_link(peer: NodeId, up: bool);
         on_transfer(peer: NodeId, is_under_way: bool);

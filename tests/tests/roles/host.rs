@@ -12,8 +12,7 @@ pub(crate) fn step_with_controls<R: Role>(
     event: impl FnOnce(&mut R, &mut Effects<R::Record, R::Timer>),
 ) -> (Released<R::Timer>, Vec<(NodeId, Control)>) {
     let Ok((released, control)) = role::step_all(role, disk, event);
-    // Named timers and hang-ups are left out: no test is about a handover, a relay, a timed
-    // checkpoint or a narrow link.
+    // Hang-ups are left out: no test is about a narrow link.
     (released, control.map(|control| control.messages).unwrap_or_default())
 }
 

@@ -15,7 +15,7 @@ const ARCHITECTURE: &str = "deploy/docs/architecture.md";
 /// The most lines that the core may have, with comments and without tests.
 const MAX_CORE_LINES: usize = 2_000;
 /// Names that belong to the code around the core.
-const TIMING: [&str; 6] = ["Timer", "NamedTimer", "Delay", "Timeouts", "Tuning", "Config"];
+const TIMING: [&str; 5] = ["Timer", "Delay", "Timeouts", "Tuning", "Config"];
 /// The structs and variants that make or report a ballot, a promise or a vote.
 const BUILT_IN_CORE: [&str; 9] =
     ["Ballot", "Prepare", "Promise", "Promised", "Accept", "Accepted", "Vote", "Voted", "QuorumReadReply"];

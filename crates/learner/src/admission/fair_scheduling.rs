@@ -27,7 +27,7 @@ use synod_protocol::fair_scheduling::{
     CALL_BYTES, CallerId, Flow, KEY_BYTES, RoundRobin, quantum_bytes, within_quota,
 };
 use synod_protocol::message::{HistoryRequest, KeyRange, QueryResult, RangeQuery, Reads, WatchRequest};
-use synod_protocol::role::{Delay, NamedTimer};
+use synod_protocol::role::Delay;
 use synod_protocol::selection::OldValues;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{ClientId, Control};
@@ -50,7 +50,6 @@ const MAX_COUNTED_KEYS: u64 = 10_000;
 /// Milliseconds between two reports to clients that their queries are still queued. This is well
 /// below a client's shortest timeout, 300 ms.
 const QUEUED_INTERVAL_MS: u64 = 50;
-pub(crate) const QUEUED_TIMER: NamedTimer = NamedTimer::new("queued queries");
 
 /// The account to which memory is charged. All connections of a user share one account. Any other
 /// connection has its own.
@@ -414,7 +413,7 @@ impl Scheduler {
         }
         if self.busy_bytes > MAX_STEP_BYTES && !self.is_queued_timer_set {
             self.is_queued_timer_set = true;
-            effects.set_named_timer(QUEUED_TIMER, Delay::exactly(QUEUED_INTERVAL_MS));
+            effects.set_timer(Timer::QueuedQueries, Delay::exactly(QUEUED_INTERVAL_MS));
         }
 
         if !self.unreported_costs.is_empty() {

@@ -18,7 +18,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use synod_protocol::role::{Delay, NamedTimer};
+use synod_protocol::role::Delay;
 use synod_protocol::{BackfillNote, Control, HistoryExtent, LearnerId, Revision, Slot};
 use synod_store::Storage;
 use synod_store::history::{EntryOffset, History, HistoryPosition, HistoryReadError, Page};
@@ -26,10 +26,8 @@ use tracing::{debug, info, warn};
 
 use crate::admission::may_serve;
 use crate::state::State;
-use crate::timer::Out;
+use crate::timer::{Out, Timer};
 
-/// Ends the pause after a chunk.
-pub(crate) const BACKFILL_TIMER: NamedTimer = NamedTimer::new("backfill");
 /// The approximate size limit of one reply. It is small, because the peer's own clients have to
 /// wait while the peer reads those pages.
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -313,7 +311,7 @@ impl Backfill {
         // took to arrive, which leaves a slow link free for other traffic half of the time.
         let transfer_ms = if let Step::Asked { transfer_ms, .. } = self.step { transfer_ms } else { 0 };
         let pause_ms = (bytes * 1_000).div_ceil(state.config.tuning.join_bytes_per_s).max(transfer_ms);
-        effects.set_named_timer(BACKFILL_TIMER, Delay::exactly(pause_ms));
+        effects.set_timer(Timer::Backfill, Delay::exactly(pause_ms));
         self.step = Step::Paused;
     }
 }

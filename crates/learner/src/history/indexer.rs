@@ -9,14 +9,13 @@
 
 use synod_protocol::Slot;
 use synod_protocol::metamorphic::Cap;
-use synod_protocol::role::{Delay, NamedTimer};
+use synod_protocol::role::Delay;
 use synod_store::Storage;
 use synod_store::history::History;
 
 use crate::state::State;
-use crate::timer::Out;
+use crate::timer::{Out, Timer};
 
-pub(crate) const INDEX_TIMER: NamedTimer = NamedTimer::new("history index");
 /// The work of one slice, expressed as bytes read. It takes two or three milliseconds.
 const SLICE_BYTES: Cap<u64> = Cap::size(2 << 20, 0..=10_000);
 /// The pause between two slices, in milliseconds.
@@ -70,7 +69,7 @@ impl Indexer {
             Ok(true) => self.has_work = state.expects_history || self.last.is_none_or(|last| applied < last),
             Ok(false) => {
                 self.is_timer_set = true;
-                effects.set_named_timer(INDEX_TIMER, Delay::exactly(self.begin_pause()));
+                effects.set_timer(Timer::HistoryIndex, Delay::exactly(self.begin_pause()));
             }
             // The disk is behind or failing, which the store has logged. The next tick tries again.
             Err(_) => {}

@@ -16,16 +16,14 @@
 use std::collections::BTreeMap;
 
 use synod_protocol::message::{Chosen, Fetched, ToLearner, ToProposer};
-use synod_protocol::role::{Delay, NamedTimer};
+use synod_protocol::role::Delay;
 use synod_protocol::{Control, LearnerId, NodeId, Slot};
 use synod_store::Storage;
 use tracing::info;
 
 use crate::state::State;
-use crate::timer::Out;
+use crate::timer::{Out, Timer};
 
-/// The timer that checks whether the leader is still heard, and triggers polls if it isn't.
-pub(crate) const RELAY_TIMER: NamedTimer = NamedTimer::new("relay");
 /// A learner counts as cut off after more than this many consecutive ticks without a message from
 /// the leader. A tick spans two heartbeats.
 const SILENT_TICKS: u8 = 2;
@@ -45,7 +43,7 @@ pub(crate) struct Relay {
 
 impl Relay {
     pub(crate) fn set_timer<S: Storage>(&self, state: &State<S>, effects: &mut Out) {
-        effects.set_named_timer(RELAY_TIMER, Delay::exactly(self.tick_ms(state)));
+        effects.set_timer(Timer::Relay, Delay::exactly(self.tick_ms(state)));
     }
 
     /// The time between two ticks.

@@ -93,7 +93,7 @@ fn tell(driver: &mut Driver, from: impl Into<NodeId>, told: BackfillNote) -> Opt
 fn tick(driver: &mut Driver) -> Option<(NodeId, BackfillNote)> {
     driver.run(|learner, effects| {
         learner.on_timer(Timer::Subscribe, effects);
-        learner.on_named_timer(BACKFILL_TIMER, effects);
+        learner.on_timer(Timer::Backfill, effects);
     });
     note(driver)
 }

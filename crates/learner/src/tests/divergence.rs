@@ -60,7 +60,7 @@ impl Peers {
         event: impl FnOnce(&mut Learner, &mut Out),
     ) {
         let learner = &mut self.drivers.get_mut(&id).unwrap().learner;
-        // Control messages and named timers are left out: no comparison of states uses them.
+        // Control messages are left out: no comparison of states uses them.
         let (released, _control) = role::step_all(learner, &mut NothingToPersist, event).unwrap();
         mail.extend(released.messages.into_iter().map(|(to, message)| (id, to, message)));
         if let Some(why) = released.halt {

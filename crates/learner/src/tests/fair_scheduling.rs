@@ -374,7 +374,7 @@ fn a_busy_learner_takes_short_steps_and_reports_the_queries_that_only_wait_for_t
         });
 
         let mut steps =
-            vec![first, driver.run(|learner, effects| learner.on_named_timer(QUEUED_TIMER, effects))];
+            vec![first, driver.run(|learner, effects| learner.on_timer(Timer::QueuedQueries, effects))];
         let waiting = Control::Queued((5..40).filter(|id| client(*id) == C7).collect());
         assert!(driver.controls.contains(&(C7.into(), waiting)), "{:?}", driver.controls);
 
@@ -386,7 +386,7 @@ fn a_busy_learner_takes_short_steps_and_reports_the_queries_that_only_wait_for_t
         let pages = Vec::from_iter(steps.iter().map(pages));
         assert!(pages.iter().all(|pages| *pages <= 5) && pages.iter().sum::<usize>() == 40, "{pages:?}");
 
-        driver.run(|learner, effects| learner.on_named_timer(QUEUED_TIMER, effects));
+        driver.run(|learner, effects| learner.on_timer(Timer::QueuedQueries, effects));
         assert_eq!(driver.controls, []);
         assert_eq!(driver.learner.admission.is_scheduling(), callers > 1);
     }

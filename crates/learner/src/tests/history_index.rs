@@ -87,7 +87,7 @@ fn the_index_is_built_in_slices_without_any_reader() {
     assert!(!driver.learner.history.index().covers(Revision::ZERO), "one step has built the whole index");
 
     for _ in 0..10 {
-        driver.run(|learner, effects| learner.on_named_timer(INDEX_TIMER, effects));
+        driver.run(|learner, effects| learner.on_timer(Timer::HistoryIndex, effects));
     }
     assert!(driver.learner.history.index().covers(Revision::ZERO), "the index isn't built");
 }

@@ -91,7 +91,7 @@ fn i26_a_trickling_stream_is_bypassed_only_while_a_client_waits() {
         // The leader stays audible, but delivers none of the ten slots that the acceptors hold.
         for _ in 0..30 {
             driver.receive(ProposerId(2), chosen(5, 2, 0, 1, &[]));
-            let sent = driver.run(|learner, effects| learner.on_named_timer(RELAY_TIMER, effects));
+            let sent = driver.run(|learner, effects| learner.on_timer(Timer::Relay, effects));
             for (source, Fetch { first, last }) in fetches(sent) {
                 let values = fillers(first.0.max(1)..=last.0.min(10));
                 driver.receive(source, fetched(first.0, &values, 10));

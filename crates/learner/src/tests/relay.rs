@@ -8,7 +8,7 @@ const L1: LearnerId = LearnerId(1);
 const L2: LearnerId = LearnerId(2);
 
 fn tick(driver: &mut Driver) -> Sent {
-    driver.run(|learner, effects| learner.on_named_timer(RELAY_TIMER, effects))
+    driver.run(|learner, effects| learner.on_timer(Timer::Relay, effects))
 }
 
 /// Learner l1, which has applied slot 1 and then lost the leader. Returns its first polls too.

@@ -13,7 +13,7 @@ fn resumed(was_clean: bool) -> Driver {
 }
 
 fn end_interval(driver: &mut Driver) -> Option<Slot> {
-    driver.run(|learner, effects| learner.on_named_timer(TIMED_CHECKPOINT, effects));
+    driver.run(|learner, effects| learner.on_timer(Timer::Checkpoint, effects));
     driver.learner.next_checkpoint().map(|checkpoint| checkpoint.image.applied())
 }
 

@@ -5,7 +5,6 @@ use synod_protocol::{Fitness, Location, MoveReply};
 
 use super::*;
 use crate::election::pre_vote::Precedence;
-use crate::handover::{TICK, TIMEOUT};
 
 mod lasting;
 
@@ -56,8 +55,8 @@ impl World {
         self.run(|it, effects| it.on_control(C7, Control::MoveLeader(to), effects).unwrap())
     }
 
-    fn fire(&mut self, timer: NamedTimer) -> Output {
-        self.run(|it, effects| it.on_named_timer(timer, effects))
+    fn fire(&mut self, timer: Timer) -> Output {
+        self.run(|it, effects| it.on_timer(timer, effects))
     }
 
     /// Follows p2, and reaches everybody.
@@ -76,7 +75,7 @@ impl World {
         let ticks = (1..=1_000).find(|tick| {
             self.note(P2, HandoverNote::Candidate(candidate(*tick)));
             self.proposer.on_pace(Pace::new(lag_ms, 0));
-            !self.fire(TICK).1.is_empty()
+            !self.fire(Timer::Succession).1.is_empty()
         });
         self.note(P2, HandoverNote::Withdraw);
         ticks
@@ -118,10 +117,10 @@ fn a_leader_that_stops_asks_the_best_candidate_first_and_serves_again_if_none_ta
     world.note(P2, HandoverNote::Candidate(fitness(0, 0)));
     world.note(P3, HandoverNote::Candidate(fitness(1, 0)));
     assert_eq!(world.run(Proposer::on_stop).1, [(P3, HandoverNote::Offer(ballot))]);
-    assert_eq!(world.fire(TIMEOUT).1, [(P2, HandoverNote::Offer(ballot))]);
+    assert_eq!(world.fire(Timer::Handover).1, [(P2, HandoverNote::Offer(ballot))]);
     world.note(P2, HandoverNote::Ready(ballot));
     assert!(world.proposer.delays_stop());
-    world.fire(TIMEOUT);
+    world.fire(Timer::Handover);
     assert!(!world.proposer.delays_stop());
     assert_eq!(accepts(&world.message(C7, propose(1, 1)), acceptor(1)), [1]);
 }
@@ -136,10 +135,10 @@ fn a_leader_that_stops_finds_a_successor_if_it_is_new_or_the_first_one_stops_too
     let (mut world, ballot) = leader();
     world.request(Some(P2));
     world.run(Proposer::on_stop);
-    assert_eq!(world.fire(TIMEOUT).1, [(P3, HandoverNote::Offer(ballot))]);
+    assert_eq!(world.fire(Timer::Handover).1, [(P3, HandoverNote::Offer(ballot))]);
 
     let (mut world, _) = leader();
-    (0..10).for_each(|_| drop(world.fire(TICK)));
+    (0..10).for_each(|_| drop(world.fire(Timer::Succession)));
     world.run(Proposer::on_stop);
     assert!(!world.proposer.delays_stop(), "the others have had time to report");
 }
@@ -175,7 +174,7 @@ fn i27_a_successor_on_slow_disks_does_not_wait_for_lost_renewals() {
     world.note(P2, HandoverNote::TakeOver { ballot: THEIRS, delay_ms: 0 });
 
     // The successor stops holding proposals before the slow disks have promised.
-    world.fire(TIMEOUT);
+    world.fire(Timer::Handover);
     let ballot = world.proposer.election.highest_ballot();
     (1..=2).for_each(|id| drop(world.message(acceptor(id), promise(ballot, 0, &[]))));
     assert!(matches!(world.proposer.phase, Phase::Leading(_)));
@@ -198,7 +197,7 @@ fn i24_a_proposer_whose_prepares_were_lost_succeeds_the_leader_of_a_lower_ballot
     world.run(|it, effects| it.on_timer(Timer::PrepareTimeout, effects));
 
     let mut world = world.following();
-    assert_eq!(world.fire(TICK).1, [(P2, HandoverNote::Candidate(fitness(0, 0)))]);
+    assert_eq!(world.fire(Timer::Succession).1, [(P2, HandoverNote::Candidate(fitness(0, 0)))]);
     world.note(P2, take_over);
     assert!(world.proposer.election.highest_ballot() > lost, "S5");
 }
@@ -215,7 +214,7 @@ fn i26_a_candidate_reports_to_the_leader_although_an_acceptor_has_promised_a_los
         for (id, (promised, silent)) in (1..).zip(replies) {
             world.message(acceptor(id), reply(world.proposer.election.last_probe(), *promised, *silent));
         }
-        Vec::from_iter(world.fire(TICK).1.into_iter().map(|(to, _)| to))
+        Vec::from_iter(world.fire(Timer::Succession).1.into_iter().map(|(to, _)| to))
     };
 
     assert_eq!(reports(&[(lost, true), (THEIRS, false), (THEIRS, false)]), [P2], "I26");
@@ -231,8 +230,8 @@ fn a_successor_releases_what_it_holds_and_refuses_the_lead_without_a_quorum() {
     let mut world = three_proposers().following();
     world.note(P2, HandoverNote::Offer(THEIRS));
     world.message(C7, propose(1, 1));
-    assert_eq!(refusals(&world.fire(TIMEOUT).0), redirect(1, P2));
-    let notes: Vec<_> = (0..20).flat_map(|_| world.fire(TICK).1).map(|(_, note)| note).collect();
+    assert_eq!(refusals(&world.fire(Timer::Handover).0), redirect(1, P2));
+    let notes: Vec<_> = (0..20).flat_map(|_| world.fire(Timer::Succession).1).map(|(_, note)| note).collect();
     let candidacy = HandoverNote::Candidate(fitness(0, 0));
     assert_eq!(notes, [candidacy, candidacy, HandoverNote::Withdraw], "the acceptors have fallen silent");
     assert_eq!(world.note(P2, HandoverNote::Offer(THEIRS)).1, [(P2, HandoverNote::Withdraw)]);
@@ -270,7 +269,7 @@ fn a_leader_whose_priority_falls_waits_for_the_new_priorities_of_the_others() {
         .on_placement(&[(ProposerId(1).into(), Location::new(None, Some(1)))].into_iter().collect());
     for _ in 0..100 {
         world.note(P2, HandoverNote::Candidate(fitness(1, 0)));
-        world.fire(TICK);
+        world.fire(Timer::Succession);
     }
     world.proposer.on_placement(&Placement::default());
     assert_eq!(world.ticks_until_offer(0, |tick| fitness(u32::from(tick < 5), 0)), None);
@@ -308,7 +307,7 @@ fn the_successor_of_a_slow_leader_keeps_the_lead_if_it_is_slow_too() {
     assert_eq!(successor().ticks_until_offer(45, |_| fitness(1, 0)), None);
     assert_eq!(successor().ticks_until_offer(0, |_| fitness(1, 0)), Some(100));
     let mut quick_at_first = successor();
-    (0..20).for_each(|_| drop(quick_at_first.fire(TICK)));
+    (0..20).for_each(|_| drop(quick_at_first.fire(Timer::Succession)));
     assert!(quick_at_first.ticks_until_offer(45, |_| fitness(0, 0)).is_some());
 }
 

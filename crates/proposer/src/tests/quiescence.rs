@@ -6,7 +6,7 @@ const RIVAL: Ballot = Ballot { round: 1, proposer: ProposerId(2), life: 1 };
 
 /// The delay to which an event sets the timer of the next probe.
 fn probe_delay(world: &mut World, event: impl FnOnce(&mut Proposer, &mut Out)) -> Option<u64> {
-    // Control messages and named timers are left out: they don't move a probe.
+    // Control messages are left out: they don't move a probe.
     let Ok((released, _control)) = role::step_all(&mut world.proposer, &mut NothingToPersist, event);
     let delay =
         |order| if let TimerCommand::Set(Timer::Probe, delay) = order { Some(delay.least_ms) } else { None };

@@ -155,7 +155,7 @@ impl Proposer {
         &mut self,
         happens: impl FnOnce(&mut synod_proposer::Proposer, &mut synod_process::Batch<synod_proposer::Proposer>),
     ) -> bool {
-        // Control messages and named timers are left out: this proposer hands over to nobody.
+        // Control messages are left out: this proposer hands over to nobody.
         let Ok((released, _control)) = step_all(&mut self.role, &mut NothingToPersist, happens);
         // It asks all acceptors the same.
         for (_, message) in released.messages.iter().filter(|(to, _)| *to == AcceptorId(1).into()) {

@@ -42,17 +42,25 @@ impl Persist<Record> for Disk {
 }
 
 /// A role that runs.
-pub(crate) struct Running<R: Role, P> {
+pub(crate) struct Running<R: Role<Timer: 'static>, P> {
     pub(crate) role: R,
     pub(crate) disk: P,
     timers: Timers<R::Timer>,
+    /// The timers that never fire. They serve handovers, relays, checkpoints and disk space, which
+    /// no lesson is about, and their ticks would bury the timers of Paxos.
+    ignored_timers: &'static [R::Timer],
     clock_ms: u64,
 }
 
-impl<R: Role, P: Persist<R::Record, Error = Infallible>> Running<R, P> {
+impl<R: Role<Timer: 'static>, P: Persist<R::Record, Error = Infallible>> Running<R, P> {
     /// Starts a process. Returns what it sends.
-    fn start(role: R, disk: P, cluster: ClusterId) -> (Running<R, P>, Sent) {
-        let mut running = Running { role, disk, timers: Timers::default(), clock_ms: 0 };
+    fn start(
+        role: R,
+        disk: P,
+        cluster: ClusterId,
+        ignored_timers: &'static [R::Timer],
+    ) -> (Running<R, P>, Sent) {
+        let mut running = Running { role, disk, timers: Timers::default(), ignored_timers, clock_ms: 0 };
         let sent = running.step(|role, effects| {
             role.on_start(effects);
             role.on_cluster(cluster, effects);
@@ -62,10 +70,12 @@ impl<R: Role, P: Persist<R::Record, Error = Infallible>> Running<R, P> {
 
     /// Runs one step of the role. Its records are persisted before its messages are released.
     fn step(&mut self, happens: impl FnOnce(&mut R, &mut Batch<R>)) -> Sent {
-        // Control messages and named timers are left out. They serve handovers, relays, leases and
-        // disk space, which no lesson is about, and their ticks would bury the timers of Paxos.
+        // Control messages are left out. They serve handovers and leases, which no lesson is about.
         let Ok((released, _control)) = step_all(&mut self.role, &mut self.disk, happens);
         for order in released.timers {
+            if matches!(order, TimerCommand::Set(timer, _) if self.ignored_timers.contains(&timer)) {
+                continue;
+            }
             self.timers.apply(order, |delay| Duration::from_millis(self.clock_ms + delay.least_ms));
         }
         released.messages
@@ -112,27 +122,32 @@ macro_rules! each {
 
 impl Actor {
     pub(crate) fn acceptor(role: Acceptor, disk: Disk, cluster: ClusterId) -> (Actor, Sent) {
-        let (running, sent) = Running::start(role, disk, cluster);
+        let (running, sent) = Running::start(role, disk, cluster, &[synod_acceptor::Timer::Preallocated]);
         (Actor::Acceptor(Box::new(running)), sent)
     }
 
     pub(crate) fn proposer(role: Proposer, cluster: ClusterId) -> (Actor, Sent) {
-        let (running, sent) = Running::start(role, NothingToPersist, cluster);
+        use synod_proposer::Timer::{Handover, Succession};
+
+        let (running, sent) = Running::start(role, NothingToPersist, cluster, &[Succession, Handover]);
         (Actor::Proposer(Box::new(running)), sent)
     }
 
     pub(crate) fn learner(role: Learner, cluster: ClusterId) -> (Actor, Sent) {
-        let (running, sent) = Running::start(role, NothingToPersist, cluster);
+        use synod_learner::Timer::{Backfill, Checkpoint, HistoryIndex, QueuedQueries, Relay};
+
+        let ignored = &[Relay, Checkpoint, QueuedQueries, Backfill, HistoryIndex];
+        let (running, sent) = Running::start(role, NothingToPersist, cluster, ignored);
         (Actor::Learner(Box::new(running)), sent)
     }
 
     pub(crate) fn coordinator(role: Coordinator, disk: Disk, cluster: ClusterId) -> (Actor, Sent) {
-        let (running, sent) = Running::start(role, disk, cluster);
+        let (running, sent) = Running::start(role, disk, cluster, &[]);
         (Actor::Coordinator(running), sent)
     }
 
     pub(crate) fn participant(role: Participant, disk: Disk, cluster: ClusterId) -> (Actor, Sent) {
-        let (running, sent) = Running::start(role, disk, cluster);
+        let (running, sent) = Running::start(role, disk, cluster, &[]);
         (Actor::Participant(running), sent)
     }
 

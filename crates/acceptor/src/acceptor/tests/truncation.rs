@@ -165,7 +165,7 @@ fn votes_that_do_not_fit_are_cast_after_preallocation_without_a_retry() {
         }
         for slot in [6, 7] {
             world.acceptor.set_free_space(free(200));
-            world.acceptor.on_named_timer(PREALLOCATED, &mut Effects::default());
+            world.acceptor.on_timer(Timer::Preallocated, &mut Effects::default());
             assert_eq!(world.acceptor.durable().vote(Slot(slot)).is_some(), !is_overtaken, "S1: {slot}");
         }
     }

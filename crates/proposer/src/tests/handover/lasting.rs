@@ -18,7 +18,7 @@ impl World {
     fn ticks_until_offer_to(&mut self, handicap: Handicap, priority: u32) -> Option<u64> {
         (1..=200).find(|_| {
             self.note(P2, HandoverNote::Fallback(handicap, fitness(priority, 0)));
-            !self.fire(TICK).1.is_empty()
+            !self.fire(Timer::Succession).1.is_empty()
         })
     }
 }
@@ -49,7 +49,7 @@ fn i26_a_candidate_reports_the_handicap_of_its_best_learner() {
     let report = |handicap| {
         let mut world = three_proposers().following();
         world.control(L1, Control::Handicap(handicap));
-        world.fire(TICK).1.pop().map(|(_, note)| note)
+        world.fire(Timer::Succession).1.pop().map(|(_, note)| note)
     };
     assert_eq!(report(Handicap::None), Some(HandoverNote::Candidate(fitness(0, 0))));
     let behind = HandoverNote::Fallback(Handicap::LearnerBehind, fitness(0, 0));
@@ -66,7 +66,7 @@ fn i26_the_greater_its_handicap_the_later_a_proposer_campaigns() {
             for id in 1..=2 {
                 world.message(acceptor(id), reply(world.proposer.election.last_probe(), THEIRS, true));
             }
-            world.fire(TICK);
+            world.fire(Timer::Succession);
             world.timers.contains(&Timer::Stand)
         })
     });
@@ -89,7 +89,7 @@ fn ticks_until_step_down(world: &mut World, bytes_per_s: u64) -> Option<u64> {
     (1..=100).find(|_| {
         world.note(P2, HandoverNote::Candidate(fitness(0, 0)));
         world.note(P2, HandoverNote::Bandwidth(bytes_per_s));
-        world.fire(TICK);
+        world.fire(Timer::Succession);
         world.proposer.leadership().is_none()
     })
 }
@@ -108,7 +108,8 @@ fn tick_with_links(world: &mut World, max_bytes: usize) -> Vec<HandoverNote> {
         let ballot = Ballot { round: 99, ..THEIRS };
         world.message(acceptor(id), reply(world.proposer.election.last_probe(), ballot, false));
     }
-    let (mut sent, mut notes) = (world.controls(|it, effects| it.on_named_timer(TICK, effects)), Vec::new());
+    let (mut sent, mut notes) =
+        (world.controls(|it, effects| it.on_timer(Timer::Succession, effects)), Vec::new());
     while let Some((to, control)) = sent.pop() {
         match control {
             Control::LinkProbe(number, padding) if padding.len() <= max_bytes => {
@@ -155,7 +156,7 @@ fn i26_an_acceptor_that_hears_no_leader_is_in_no_quorum_of_that_leader() {
             world.message(acceptor(id), reply(world.proposer.election.last_probe(), THEIRS, id == 3));
         }
         world.control(acceptor(2), Control::Delayed);
-        let sent = world.controls(|it, effects| it.on_named_timer(TICK, effects));
+        let sent = world.controls(|it, effects| it.on_timer(Timer::Succession, effects));
         sent.iter().any(|(_, control)| matches!(control, Control::LinkProbe(..)))
     });
     assert!(is_probed);
@@ -186,7 +187,7 @@ fn i26_round_trips_count_between_occasional_large_writes() {
             _ => {}
         }
         world.note(P2, HandoverNote::Candidate(fitness(0, 1)));
-        !world.fire(TICK).1.is_empty()
+        !world.fire(Timer::Succession).1.is_empty()
     });
     assert!(gives_way);
 }
