@@ -13,13 +13,10 @@ use synod_protocol::message::{
     Accept, Accepted, AcceptorStatus, Fetch, Fetched, FormStep, Status, ToAcceptor, ToClient, ToLearner,
     ToProposer,
 };
-use synod_protocol::role::{Delay, ProtocolViolation, Role};
+use synod_protocol::role::{Delay, Event, ProtocolViolation, Role, RoleState};
 use synod_protocol::transport::handshake::NodeIdentity;
-use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::value::Entry;
-use synod_protocol::{
-    Ballot, ClientId, ClusterVersion, Control, HaltCause, NodeId, ProposerId, Rosters, Slot,
-};
+use synod_protocol::{Ballot, ClientId, Control, HaltCause, NodeId, ProposerId, Rosters, Slot};
 use tracing::{debug, warn};
 
 use crate::chunks::VoteReader;
@@ -220,7 +217,7 @@ impl Acceptor {
     fn halt_if_removed(&self, effects: &mut Out) {
         if self.head().is_removed() {
             let (id, number) = (self.config.id, self.head().rosters.now.number);
-            effects.halt_for(HaltCause::Removed.because(format!(
+            effects.halt(HaltCause::Removed.because(format!(
                 "M10: this disk of {id} was removed from the cluster in membership version {number}. Don't \
                  start it again. Its data directory may be deleted"
             )));
@@ -232,7 +229,7 @@ impl Acceptor {
         // have no other source for that roster, because all members that it knows may have left the
         // cluster while it waited.
         if let FormStep::Join { cluster, rosters, .. } = &step
-            && self.standing().cluster == Some(*cluster)
+            && self.identity().cluster == Some(*cluster)
             && rosters.now.announces(self.config.id)
             && rosters.now.validation_error().is_none()
         {
@@ -325,6 +322,22 @@ impl Acceptor {
         }
         Ok(())
     }
+
+    /// The leader that gets this acceptor's votes at the moment, or why none does.
+    fn votes_for(&self) -> Result<NodeId, &'static str> {
+        let head = self.head();
+        if !head.rosters.now.is_member((self.config.id, head.disk().id)) {
+            Err("its disk isn't a member")
+        } else if self.free_space.is_disk_full() {
+            Err(synod_protocol::RoleProblem::NO_SPACE_FOR_VOTES)
+        } else if self.detector.is_silent() {
+            Err("it has no contact with a leader")
+        } else if head.highest > head.held.plus(CAUGHT_UP_SLOTS) {
+            Err("it is catching up")
+        } else {
+            Ok(head.promised.proposer.into())
+        }
+    }
 }
 
 impl Role for Acceptor {
@@ -335,7 +348,7 @@ impl Role for Acceptor {
     fn on_start(&mut self, effects: &mut Out) {
         self.halt_if_removed(effects);
         if let Err(why) = disk_positions::check_own_record(self.head()) {
-            effects.halt_for(HaltCause::LostVotes.because(why));
+            effects.halt(HaltCause::LostVotes.because(why));
         }
         // After a restart, the leader counts as alive for one election timeout.
         self.detector.restart_timer(effects);
@@ -398,10 +411,6 @@ impl Role for Acceptor {
         Ok(())
     }
 
-    fn on_cluster_version(&mut self, version: ClusterVersion) {
-        self.voting.on_cluster_version(version);
-    }
-
     fn on_rosters(&mut self, received: &Rosters, effects: &mut Out) {
         if self.is_open() {
             self.record_rosters(&received.in_force(), effects);
@@ -419,16 +428,6 @@ impl Role for Acceptor {
         }
     }
 
-    fn on_times(&mut self, times: Timeouts) {
-        self.detector.set_timeout(times.election_timeout_ms);
-    }
-
-    fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
-        if let (NodeId::Proposer(proposer), true) = (peer, is_allowed) {
-            self.probes.allow(proposer);
-        }
-    }
-
     fn on_link(&mut self, peer: NodeId, up: bool, effects: &mut Out) {
         if let (NodeId::Proposer(proposer), false) = (peer, up) {
             self.probes.on_disconnect(proposer);
@@ -442,9 +441,15 @@ impl Role for Acceptor {
         }
     }
 
-    fn on_transfer(&mut self, peer: NodeId, is_under_way: bool, effects: &mut Out) {
-        if let NodeId::Proposer(peer) = peer {
-            self.detector.on_transfer(peer, is_under_way, self.head().promised, effects);
+    fn on_event(&mut self, event: Event<'_>, effects: &mut Out) {
+        match event {
+            Event::ClusterVersion(version) => self.voting.on_cluster_version(version),
+            Event::Timeouts(times) => self.detector.set_timeout(times.election_timeout_ms),
+            Event::Quiescence { peer: NodeId::Proposer(peer), is_allowed: true } => self.probes.allow(peer),
+            Event::Transfer { peer: NodeId::Proposer(peer), is_under_way } => {
+                self.detector.on_transfer(peer, is_under_way, self.head().promised, effects);
+            }
+            _ => {}
         }
     }
 
@@ -455,27 +460,16 @@ impl Role for Acceptor {
         }
     }
 
-    fn standing(&self) -> NodeIdentity {
+    fn report(&self) -> RoleState {
+        RoleState { votes_for: Some(self.votes_for()), ..RoleState::default() }
+    }
+
+    fn identity(&self) -> NodeIdentity {
         NodeIdentity {
             cluster: self.durable().cluster(),
             disk: self.head().formation.disk(),
             position: self.head().position,
         }
-    }
-
-    fn votes_for(&self) -> Option<Result<NodeId, &'static str>> {
-        let head = self.head();
-        Some(if !head.rosters.now.is_member((self.config.id, head.disk().id)) {
-            Err("its disk isn't a member")
-        } else if self.free_space.is_disk_full() {
-            Err(synod_protocol::RoleProblem::NO_SPACE_FOR_VOTES)
-        } else if self.detector.is_silent() {
-            Err("it has no contact with a leader")
-        } else if head.highest > head.held.plus(CAUGHT_UP_SLOTS) {
-            Err("it is catching up")
-        } else {
-            Ok(head.promised.proposer.into())
-        })
     }
 
     fn rosters(&self) -> &Rosters {

@@ -144,7 +144,7 @@ impl Examiner {
         role: &impl Role,
         network: &Network,
     ) -> Option<&'static str> {
-        let why = match role.votes_for()? {
+        let why = match role.report().votes_for? {
             Ok(leader) if network.is_connected(leader) => {
                 // In a one-way partition, the acceptor hears the leader, but the leader doesn't
                 // receive its votes. Unanswered pings reveal this. The vote stops counting one
@@ -178,6 +178,7 @@ impl Examiner {
         status: Status,
         is_read_only: bool,
     ) -> RoleReport {
+        let state = role.report();
         let vote = self.check_vote(now, role, network);
         let quorums = &network.cluster().quorums;
         let reached = quorums.acceptors().filter(|id| network.is_connected((*id).into())).count();
@@ -188,7 +189,7 @@ impl Examiner {
             Some(RoleProblem::Diverged) => Some(RoleProblem::Diverged),
             _ if is_read_only => Some(RoleProblem::ReadOnlyDisk),
             Some(problem) => Some(problem),
-            None if role.is_unsaved() => Some(RoleProblem::UnsavedState),
+            None if state.is_unsaved => Some(RoleProblem::UnsavedState),
             None => lockout.or(vote.map(RoleProblem::NoVote)),
         };
 
@@ -210,7 +211,7 @@ impl Examiner {
             own_problem,
             is_only_full,
             is_cut_off,
-            is_out_of_quota: role.is_out_of_quota(),
+            is_out_of_quota: state.is_out_of_quota,
         }
     }
 }

@@ -26,7 +26,7 @@ use synod_link::host::{self, Host};
 use synod_link::{Affiliation, Outbox};
 use synod_process::{Batch, HostCommand, HostEvent, Maintenance, Process, StepOutput};
 use synod_protocol::message::{Message, Status, ToClient};
-use synod_protocol::role::{Effects, Role};
+use synod_protocol::role::{Effects, Event, Role};
 use synod_protocol::trace::events::{Health, TraceMessage, TraceReply};
 use synod_protocol::trace::summary::Summarize;
 use synod_protocol::wire::Payload;
@@ -275,7 +275,8 @@ where
         listener.attach(self.transport.inputs().clone());
 
         let mut waiter = Waiter::new(self.recorder.start());
-        while (self.stop.is_none() || self.process.role.delays_stop()) && !self.disk.wants_reopening() {
+        while (self.stop.is_none() || self.process.role.report().delays_stop) && !self.disk.wants_reopening()
+        {
             let wake_at = self.process.wake_at();
             let has_work =
                 waiter.is_outdated(wake_at) && self.process.has_due_timer(self.recorder.start().elapsed());
@@ -379,9 +380,9 @@ where
         if self.process.role.gives_way() {
             (self.yield_core)();
         }
-        self.process.role.on_clock(&|| host::unix_time().as_micros() as u64);
 
         let mut batch = Effects::default();
+        self.process.role.on_event(Event::Clock(&|| host::unix_time().as_micros() as u64), &mut batch);
         for _ in 0..max_inputs {
             let Some(input) = first.take().or_else(|| self.inbox.try_recv().ok()) else { break };
             let event = match input {
@@ -446,7 +447,7 @@ where
                 }
                 Input::Stop(why) => {
                     self.stop = Some(why);
-                    self.process.role.on_stop(&mut batch);
+                    self.process.role.on_event(Event::Stop, &mut batch);
                     break;
                 }
             };
@@ -489,7 +490,7 @@ where
             }
         }
 
-        self.process.halt().map_or(Ok(()), |halt| Err(halt.clone()))
+        done.halt.map_or(Ok(()), |halt| Err(*halt))
     }
 
     #[inline]
@@ -525,13 +526,13 @@ where
                 // roles set it if they are connected to a quorum, but an acceptor has no lasting
                 // connections to other acceptors. So in its replies, it sets the flag if it votes
                 // for a connected leader.
-                if let (None, Some(vote)) = (dialed, self.process.role.votes_for()) {
+                if let (None, Some(vote)) = (dialed, self.process.role.report().votes_for) {
                     own.has_quorum = vote.is_ok_and(|leader| network.is_connected(leader));
                 }
                 own
             });
             if let Some(peer) = opened.filter(|peer| !matches!(peer, NodeId::Client(_))) {
-                self.process.role.allow_quiescence(peer, self.transport.allows_quiescence(peer));
+                self.process.allow_quiescence(peer, self.transport.allows_quiescence(peer));
             }
         }
 
@@ -574,7 +575,7 @@ where
                 if self.version_retry_at.is_some() {
                     self.keep_cluster_version(now)?;
                 }
-                if let Some(stall) = self.process.role.stall_report() {
+                if let Some(stall) = self.process.role.report().stall {
                     self.send_control(node, &Control::Stall(stall));
                 }
 
@@ -600,7 +601,7 @@ where
                 report.disk_delay_ms = self.process.network.disk_delay().as_millis() as u64;
                 report.domain = crate::failure_domain::current();
                 report.memory = self.disk.memory();
-                report.expired_leases = self.process.role.expired_leases();
+                report.expired_leases = self.process.role.report().expired_leases;
                 report.disk = self.data.as_ref().map(|data| DiskReport {
                     total_bytes: data.total_bytes(),
                     is_exhausted: self.disk.is_exhausted(),
@@ -717,9 +718,8 @@ where
             .expect("every client may ask this");
 
         // Keep only the status. The request changes nothing, so other output can be discarded.
-        let released = effects.release_all(&mut self.disk);
-        let (released, _control) =
-            released.map_err(|error| self.storage_failure("report its status", &error))?;
+        let released = effects.release(&mut self.disk);
+        let released = released.map_err(|error| self.storage_failure("report its status", &error))?;
 
         let status = released.messages.into_iter().find_map(|(_, message)| match message {
             Message::Client(ToClient::Status { status, .. }) => Some(status),
@@ -733,7 +733,8 @@ where
         let (network, cluster) = (&self.process.network, self.process.network.cluster());
         let findings = self.restart_check.on_scrape(now, self.transport.cluster(), network);
 
-        let site_losses = self.process.role.usable_members().map(|usable| {
+        let role = self.process.role.report();
+        let site_losses = role.usable_members.map(|usable| {
             let (file, edits) = network.placement();
             let members = cluster.nodes().map(|(node, _)| node);
             file.with(edits).site_losses(members, &cluster.quorums, |node| usable.contains(&node))
@@ -749,10 +750,10 @@ where
             files: self.examiner.file_report(&findings, network),
             failed_trials: findings.failed_trials,
             is_disk_exhausted: self.disk.is_exhausted(),
-            is_stalled: self.process.role.stall_report().is_some(),
-            is_loading: self.process.role.is_loading(),
-            spare_disks: self.process.role.spare_disks(),
-            history_truncations: self.process.role.history_truncations(),
+            is_stalled: role.stall.is_some(),
+            is_loading: role.is_loading,
+            spare_disks: role.spare_disks,
+            history_truncations: role.history_truncations,
             memory: self.disk.memory(),
             scrub: self.scrub_report(),
             counts: self.recorder.counts().clone(),

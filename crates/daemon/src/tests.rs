@@ -90,7 +90,7 @@ impl<M> Role for FakeRole<M> {
     fn end_of_batch(&mut self, effects: &mut ToyEffects) {
         (self.end_of_batch)(effects);
     }
-    fn standing(&self) -> NodeIdentity {
+    fn identity(&self) -> NodeIdentity {
         *self.standing.lock().unwrap()
     }
     fn on_rosters(&mut self, reported: &Rosters, _effects: &mut ToyEffects) {

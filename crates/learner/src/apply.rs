@@ -17,7 +17,7 @@ mod observer;
 mod stall;
 
 use synod_protocol::role::ProtocolViolation;
-use synod_protocol::{ClusterVersion, NodeId, Slot, Value};
+use synod_protocol::{ClusterVersion, HaltCause, NodeId, Slot, Value};
 use synod_store::{StateMachine, Storage};
 use tracing::{debug, info, warn};
 
@@ -175,10 +175,10 @@ impl<S: Storage> ApplyLoop<'_, S> {
         }
 
         if version > ClusterVersion::NEWEST {
-            effects.halt(format!(
+            effects.halt(HaltCause::Unusable.because(format!(
                 "S7: slot {slot} has cluster version {version}, which this release doesn't support. No \
                  data was lost. Start the release that the other learners run"
-            ));
+            )));
             return false;
         }
 

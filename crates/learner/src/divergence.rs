@@ -243,7 +243,7 @@ impl DivergenceDetector {
             None => self.is_search_over(state) || self.search_ticks >= MAX_SEARCH_TICKS,
         };
         if verdict == Verdict::Outvoted && is_due {
-            effects.halt_for(HaltCause::Diverged.because(self.halt_message(state)));
+            effects.halt(HaltCause::Diverged.because(self.halt_message(state)));
         }
         verdict != Verdict::Consistent
     }

@@ -48,9 +48,8 @@ use synod_protocol::message::{
     Attach, Chosen, Consistency, Fetched, QueryKind, StateHashes, Status, StreamMode, ToClient, ToLearner,
     ToProposer,
 };
-use synod_protocol::role::{Delay, Never, ProtocolViolation, Role, TimerKind};
-use synod_protocol::transport::handshake::{Members, NodeIdentity, SocketAddr};
-use synod_protocol::transport::timeouts::Timeouts;
+use synod_protocol::role::{Delay, Event, Never, ProtocolViolation, Role, RoleState, TimerKind};
+use synod_protocol::transport::handshake::Members;
 use synod_protocol::{
     ClientId, ClusterId, ClusterVersion, Control, HaltCause, Handicap, LearnerId, NodeId, Profile,
     ProposerId, Rosters, Slot, StallReport,
@@ -332,6 +331,33 @@ impl<S: Storage> Learner<S> {
         self.watches.assert_invariants();
         self.lease_expiry.assert_invariants();
     }
+
+    /// S12: a state may only continue in its own cluster.
+    fn on_cluster(&mut self, cluster: ClusterId, effects: &mut Out) {
+        let adopted = Members { cluster: Some(cluster), rosters: self.state.rosters.clone() };
+        if let Some(why) =
+            self.state.cluster.and_then(|ours| adopted.supersedes(ours, &self.state.rosters.now))
+        {
+            return effects.halt(HaltCause::Displaced.because(why));
+        }
+        match self.state.cluster {
+            Some(ours) if ours != cluster => effects.halt(HaltCause::Unusable.because(format!(
+                "S12: this learner's data directory belongs to cluster {ours}, but the acceptors belong \
+                 to {cluster}. Start it with the cluster file of {ours}, or give it another --data-dir"
+            ))),
+            Some(_) | None => self.state.cluster = Some(cluster),
+        }
+    }
+
+    fn on_transfer(&mut self, peer: NodeId, is_under_way: bool) {
+        match is_under_way {
+            true => self.state.transfers.insert(peer),
+            false => self.state.transfers.remove(&peer),
+        };
+        if let (NodeId::Learner(peer), true) = (peer, is_under_way) {
+            self.snapshot_sender.on_transfer(peer);
+        }
+    }
 }
 
 impl<S: Storage> Role for Learner<S> {
@@ -351,27 +377,6 @@ impl<S: Storage> Role for Learner<S> {
         self.relay.set_timer(&self.state, effects);
         self.checkpoints.set_timer(effects);
         effects.set_timer(Timer::Compare, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
-    }
-
-    fn on_times(&mut self, times: Timeouts) {
-        self.state.config.tuning.times = times;
-    }
-
-    /// S12: a state may only continue in its own cluster.
-    fn on_cluster(&mut self, cluster: ClusterId, effects: &mut Out) {
-        let adopted = Members { cluster: Some(cluster), rosters: self.state.rosters.clone() };
-        if let Some(why) =
-            self.state.cluster.and_then(|ours| adopted.supersedes(ours, &self.state.rosters.now))
-        {
-            return effects.halt_for(HaltCause::Displaced.because(why));
-        }
-        match self.state.cluster {
-            Some(ours) if ours != cluster => effects.halt(format!(
-                "S12: this learner's data directory belongs to cluster {ours}, but the acceptors belong \
-                 to {cluster}. Start it with the cluster file of {ours}, or give it another --data-dir"
-            )),
-            Some(_) | None => self.state.cluster = Some(cluster),
-        }
     }
 
     /// A reconfiguration has begun or ended. A quorum read must then know of every acceptor that
@@ -573,36 +578,20 @@ impl<S: Storage> Role for Learner<S> {
         self.state.remembered.as_ref()
     }
 
-    fn stall_report(&self) -> Option<StallReport> {
-        self.stall().map(|stall| StallReport::new(stall.name(), stall.to_string()))
-    }
-
-    fn is_unsaved(&self) -> bool {
-        self.checkpoints.is_unsaved()
-    }
-
-    fn is_out_of_quota(&self) -> bool {
-        self.state.machine.authorizer().is_out_of_quota()
-    }
-
-    fn is_loading(&self) -> bool {
-        self.state.stage().is_loading()
-    }
-
-    fn expired_leases(&self) -> Option<u64> {
-        Some(self.state.expired_leases)
+    fn report(&self) -> RoleState {
+        RoleState {
+            stall: self.stall().map(|stall| StallReport::new(stall.name(), stall.to_string())),
+            history_truncations: self.history.truncations(),
+            expired_leases: Some(self.state.expired_leases),
+            is_unsaved: self.checkpoints.is_unsaved(),
+            is_out_of_quota: self.state.machine.authorizer().is_out_of_quota(),
+            is_loading: self.state.stage().is_loading(),
+            ..RoleState::default()
+        }
     }
 
     fn applied_value(&self, slot: Slot) -> Option<&synod_protocol::Value> {
         self.replication.log().applied_value(slot)
-    }
-
-    fn history_truncations(&self) -> u64 {
-        self.history.truncations()
-    }
-
-    fn on_cluster_version(&mut self, version: ClusterVersion) {
-        self.state.version = self.state.version.max(Some(version));
     }
 
     #[inline]
@@ -652,16 +641,6 @@ impl<S: Storage> Role for Learner<S> {
         }
     }
 
-    fn on_transfer(&mut self, peer: NodeId, is_under_way: bool, _effects: &mut Out) {
-        match is_under_way {
-            true => self.state.transfers.insert(peer),
-            false => self.state.transfers.remove(&peer),
-        };
-        if let (NodeId::Learner(peer), true) = (peer, is_under_way) {
-            self.snapshot_sender.on_transfer(peer);
-        }
-    }
-
     fn on_link(&mut self, peer: NodeId, up: bool, effects: &mut Out) {
         match up && !matches!(peer, NodeId::Client(_)) {
             true => self.state.connected.insert(peer),
@@ -691,12 +670,22 @@ impl<S: Storage> Role for Learner<S> {
         }
     }
 
-    fn on_caller(&mut self, client: ClientId, address: CallerId) {
-        self.admission.on_connect(client, address);
-    }
-
-    fn on_client_address(&mut self, client: ClientId, address: SocketAddr) {
-        self.sessions.on_client_address(client, address, &self.state);
+    fn on_event(&mut self, event: Event<'_>, effects: &mut Out) {
+        match event {
+            Event::Cluster(cluster) => self.on_cluster(cluster, effects),
+            Event::ClusterVersion(version) => self.state.version = self.state.version.max(Some(version)),
+            Event::Client(client, address) => {
+                self.admission.on_connect(client, CallerId::of_address(address.ip()));
+                self.sessions.on_client_address(client, address, &self.state);
+            }
+            Event::Transfer { peer, is_under_way } => self.on_transfer(peer, is_under_way),
+            Event::Quiescence { peer: NodeId::Learner(peer), is_allowed } => {
+                self.divergence.allow_quiescence(peer, is_allowed);
+            }
+            Event::Quiescence { peer, is_allowed } => self.subscriptions.allow(peer, is_allowed),
+            Event::Timeouts(times) => self.state.config.tuning.times = times,
+            Event::Placement(_) | Event::Pace(_) | Event::Clock(_) | Event::Stop => {}
+        }
     }
 
     fn end_of_batch(&mut self, effects: &mut Out) {
@@ -725,23 +714,12 @@ impl<S: Storage> Role for Learner<S> {
         self.outbox.flush(effects);
     }
 
-    fn standing(&self) -> NodeIdentity {
-        NodeIdentity::default()
-    }
-
     fn rosters(&self) -> &Rosters {
         &self.state.rosters
     }
 
     fn positions(&self) -> Option<&DiskPositions> {
         Some(self.quorum_reads.positions())
-    }
-
-    fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
-        match peer {
-            NodeId::Learner(peer) => self.divergence.allow_quiescence(peer, is_allowed),
-            _ => self.subscriptions.allow(peer, is_allowed),
-        }
     }
 
     fn timer_kind(&self, timer: Timer) -> TimerKind {

@@ -38,6 +38,7 @@ use synod_protocol::message::{
     ToAcceptor, ToClient, ToProposer,
 };
 use synod_protocol::role::{Effects, NothingToPersist, TimerCommand};
+use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, DiskId, LearnerId, ProposerId, QuorumSystem, Roster, Slot, Value, role,
@@ -106,8 +107,8 @@ impl Driver {
         let mut effects = Out::default();
         batch(&mut self.learner, &mut effects);
         self.learner.end_of_batch(&mut effects);
-        let (released, controls) = effects.release_all(&mut NothingToPersist).unwrap();
-        self.controls = controls.map(|controls| controls.messages).unwrap_or_default();
+        let released = effects.release(&mut NothingToPersist).unwrap();
+        self.controls = released.controls;
         for order in released.timers {
             match order {
                 TimerCommand::Set(timer, delay) => self.timers.insert(timer, delay),

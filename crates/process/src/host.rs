@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use synod_protocol::NodeId;
 use synod_protocol::message::Message;
 use synod_protocol::transport::handshake::{Greeting, SocketAddr};
+use synod_protocol::{Halt, NodeId};
 
 /// The id of a connection within one process. No id is used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -79,7 +79,7 @@ pub struct StepOutput {
     /// none. Execute [`Process::commands`](crate::Process::commands) first.
     pub messages: Vec<(NodeId, Message)>,
     /// The reason why the process must exit, if it must.
-    pub halt: Option<String>,
+    pub halt: Option<Box<Halt>>,
     /// When the step began to write its records to disk, if it had any.
     pub synced_from: Option<Duration>,
     /// When the step's messages were released for sending, after any sync.

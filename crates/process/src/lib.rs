@@ -28,10 +28,9 @@ mod timers;
 
 use std::time::Duration;
 
-use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::random::Random;
-use synod_protocol::role::{ControlEffects, Delay, Effects, Persist, Role, TimerCommand, TimerKind};
-use synod_protocol::{Cluster, Control, Halt, NodeId, Pace};
+use synod_protocol::role::{Delay, Effects, Event, Persist, Released, Role, TimerCommand, TimerKind};
+use synod_protocol::{Cluster, Control, NodeId, Pace};
 use tracing::debug;
 
 use coalescing::Grid;
@@ -61,15 +60,14 @@ pub struct Process<R: Role> {
     idle_at: Duration,
     /// When routine timers fire, if the host coalesces them.
     grid: Option<Grid>,
-    halt: Option<Box<Halt>>,
 }
 
 impl<R: Role> Process<R> {
     /// The process `node` with this cluster file. Its first event must be [`HostEvent::Start`].
     /// `seed` must be secret: the numbers that authenticate its dial attempts derive from it.
     pub fn new(node: NodeId, file: Cluster, role: R, seed: u128, now: Duration) -> Self {
-        let mut network = Network::new(node, file, role.standing(), seed, now);
-        network.on_rosters_changed(now, role.rosters(), role.others());
+        let mut network = Network::new(node, file, role.identity(), seed, now);
+        network.on_rosters_changed(now, role.rosters(), role.extra_roster());
         if let Some(cluster) = role.stored_cluster() {
             network.tie_to_data(cluster.id);
         }
@@ -77,7 +75,7 @@ impl<R: Role> Process<R> {
             network.learn_members(now, members);
         }
 
-        Process { role, network, timers: Timers::default(), idle_at: now, grid: None, halt: None }
+        Process { role, network, timers: Timers::default(), idle_at: now, grid: None }
     }
 
     /// Coalesces routine timers and pings. `origin` is the wall clock's time at the host's time
@@ -142,7 +140,7 @@ impl<R: Role> Process<R> {
                 let lag_ms = now.saturating_sub(deadline).as_millis() as u64;
                 let mut pace = Pace::new(lag_ms, self.network.shortest_quorum_trip_ms());
                 pace.sync_ms = self.network.quorum_sync_ms();
-                self.role.on_pace(pace);
+                self.role.on_event(Event::Pace(pace), &mut batch);
             }
             self.role.on_timer(timer, &mut batch);
         }
@@ -199,6 +197,13 @@ impl<R: Role> Process<R> {
     #[inline]
     pub fn commands(&mut self) -> impl Iterator<Item = HostCommand> {
         std::iter::from_fn(|| self.network.next_command())
+    }
+
+    /// Tells the role whether the connection that has just opened allows quiescence.
+    pub fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
+        let mut effects = Effects::default();
+        self.role.on_event(Event::Quiescence { peer, is_allowed }, &mut effects);
+        assert!(effects.is_empty(), "the role reacted to quiescence outside a batch");
     }
 
     /// Takes the control messages to send: after [`Process::commands`], and before
@@ -281,20 +286,20 @@ impl<R: Role> Process<R> {
     /// As for [`Process::step`].
     pub fn release<D: Persist<R::Record>>(
         &mut self,
-        mut batch: Batch<R>,
+        batch: Batch<R>,
         disk: &mut D,
         clock: impl Fn() -> Duration,
     ) -> Result<StepOutput, D::Error> {
         let synced_from = batch.has_records().then(&clock);
-        let mut halt = batch.take_halt();
-        let (released, control) = batch.release_all(disk)?;
+        let Released { controls, messages, timers, hang_ups, mut halt } = batch.release(disk)?;
         let now = clock();
 
         let network = &mut self.network;
-        network.set_durable_identity(self.role.standing());
-        if network.rosters_differ(self.role.rosters(), self.role.others()) {
-            halt = halt
-                .or(network.on_rosters_changed(now, self.role.rosters(), self.role.others()).map(Box::new));
+        network.set_durable_identity(self.role.identity());
+        if network.rosters_differ(self.role.rosters(), self.role.extra_roster()) {
+            halt = halt.or(network
+                .on_rosters_changed(now, self.role.rosters(), self.role.extra_roster())
+                .map(Box::new));
         }
 
         if let Some(from) = synced_from {
@@ -309,7 +314,7 @@ impl<R: Role> Process<R> {
             }
         }
 
-        for command in released.timers {
+        for command in timers {
             let grid = match command {
                 TimerCommand::Set(timer, _) if self.role.timer_kind(timer) == TimerKind::Routine => self.grid,
                 TimerCommand::Set(..) | TimerCommand::Cancel(_) => None,
@@ -321,52 +326,38 @@ impl<R: Role> Process<R> {
         {
             network.raise_cluster_version(version);
         }
-        if let Some(control) = control {
-            self.release_control(now, *control);
+        if !controls.is_empty() {
+            network.send_controls(controls);
+        }
+        for peer in hang_ups {
+            network.disconnect(now, peer, "closed by this process");
         }
 
-        let halt = halt.map(|halt| self.on_halt(halt));
-        Ok(StepOutput { messages: released.messages, halt, synced_from, at: now })
-    }
-
-    /// The value behind the words of [`StepOutput::halt`].
-    #[doc(hidden)]
-    pub fn halt(&self) -> Option<&Halt> {
-        self.halt.as_deref()
-    }
-
-    #[cold]
-    fn on_halt(&mut self, halt: Box<Halt>) -> String {
-        // The data may be another cluster's, and so may the cluster version that it shows.
-        self.network.discard_controls();
-        self.halt.insert(halt).worded(self.network.deployment())
-    }
-
-    #[cold]
-    fn release_control(&mut self, now: Duration, control: ControlEffects) {
-        self.network.send_controls(control.messages);
-        for peer in control.hang_ups {
-            self.network.disconnect(now, peer, "closed by this process");
+        if halt.is_some() {
+            // The data may be another cluster's, and so may the cluster version that it shows.
+            network.discard_controls();
         }
+        Ok(StepOutput { messages, halt, synced_from, at: now })
     }
 
     fn notify_role(&mut self, batch: &mut Batch<R>) {
         while let Some(notification) = self.network.next_notification() {
             match notification {
-                Notification::Cluster(cluster) => self.role.on_cluster(cluster, batch),
-                Notification::ClusterVersion(version) => self.role.on_cluster_version(version),
+                Notification::Cluster(cluster) => self.role.on_event(Event::Cluster(cluster), batch),
+                Notification::ClusterVersion(version) => {
+                    self.role.on_event(Event::ClusterVersion(version), batch)
+                }
                 Notification::Rosters(rosters) => self.role.on_rosters(&rosters, batch),
                 Notification::Link(peer, up) => self.role.on_link(peer, up, batch),
                 Notification::Transfer(peer, is_under_way) => {
-                    self.role.on_transfer(peer, is_under_way, batch)
+                    self.role.on_event(Event::Transfer { peer, is_under_way }, batch)
                 }
                 Notification::Caller(client, address) => {
-                    self.role.on_caller(client, CallerId::of_address(address.ip()));
-                    self.role.on_client_address(client, address);
+                    self.role.on_event(Event::Client(client, address), batch)
                 }
-                Notification::Placement(placement) => self.role.on_placement(&placement),
-                Notification::Timeouts(timeouts) => self.role.on_times(timeouts),
-                Notification::Halt(halt) => batch.halt_for(halt),
+                Notification::Placement(placement) => self.role.on_event(Event::Placement(&placement), batch),
+                Notification::Timeouts(timeouts) => self.role.on_event(Event::Timeouts(timeouts), batch),
+                Notification::Halt(halt) => batch.halt(halt),
             }
         }
     }

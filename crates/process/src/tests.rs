@@ -35,7 +35,7 @@ impl Role for Echo {
     }
     fn on_link(&mut self, _: NodeId, _: bool, _: &mut Batch<Self>) {}
     fn end_of_batch(&mut self, _: &mut Batch<Self>) {}
-    fn standing(&self) -> NodeIdentity {
+    fn identity(&self) -> NodeIdentity {
         OPEN
     }
     fn rosters(&self) -> &Rosters {
@@ -54,8 +54,10 @@ impl Role for Echo {
     fn on_timer(&mut self, (): (), effects: &mut Batch<Self>) {
         self.waiting.drain(..).for_each(|(to, control)| effects.send_control(to, control));
     }
-    fn on_cluster_version(&mut self, version: ClusterVersion) {
-        self.version = Some(version);
+    fn on_event(&mut self, event: Event<'_>, _: &mut Batch<Self>) {
+        if let Event::ClusterVersion(version) = event {
+            self.version = Some(version);
+        }
     }
 }
 

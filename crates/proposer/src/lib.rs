@@ -38,16 +38,14 @@ use std::sync::Arc;
 
 use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::membership::disk_positions::DiskPositions;
-use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::message::{
     Accepted, Fetched, Promise, Propose, ProposeRefusal, Status, StreamMode, Subscribe, ToClient, ToLearner,
     ToProposer,
 };
-use synod_protocol::role::{Delay, Never, ProtocolViolation, Role, TimerKind};
-use synod_protocol::transport::handshake::NodeIdentity;
+use synod_protocol::role::{Delay, Event, Never, ProtocolViolation, Role, RoleState, TimerKind};
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
-    AcceptorId, Ballot, ClientId, ClusterVersion, Control, HandoverNote, LearnerId, NodeId, Pace, Placement,
+    AcceptorId, Ballot, ClusterVersion, Control, HandoverNote, LearnerId, NodeId,
     ProposerId, Roster, Rosters, Voter,
 };
 use tracing::{debug, info};
@@ -487,6 +485,31 @@ impl Proposer {
             }
         }
     }
+
+    fn on_times(&mut self, mut times: Timeouts) {
+        // The window grows with the round trip. While a link is the bottleneck, that would only
+        // lengthen the queue which no renewal can overtake, and so the round trip again.
+        if matches!(&self.phase, Phase::Leading(leader) if leader.awaits_transfer()) {
+            times.round_trip_ms = times.round_trip_ms.min(self.config.tuning.times.round_trip_ms);
+        }
+        self.config.tuning.times = times;
+    }
+
+    fn on_transfer(&mut self, peer: NodeId, is_under_way: bool, effects: &mut Out) {
+        match (peer, &mut self.phase) {
+            (NodeId::Learner(learner), _) => self.subscribers.on_transfer(learner, is_under_way),
+            (NodeId::Acceptor(acceptor), Phase::Preparing(phase1)) => {
+                phase1.on_transfer(acceptor, is_under_way, self.config.tuning.times, effects);
+            }
+            (NodeId::Acceptor(acceptor), Phase::Leading(leader)) => {
+                leader.on_transfer(acceptor, is_under_way)
+            }
+            (NodeId::Acceptor(acceptor), Phase::PreVote(_)) => {
+                self.suspension.iter_mut().for_each(|it| it.on_transfer(acceptor, is_under_way));
+            }
+            (NodeId::Proposer(_) | NodeId::Client(_), _) => {}
+        }
+    }
 }
 
 fn ignore_stale(from: AcceptorId, what: &str) {
@@ -598,32 +621,6 @@ impl Role for Proposer {
         Ok(())
     }
 
-    fn on_pace(&mut self, pace: Pace) {
-        self.handover.on_pace(pace);
-    }
-
-    fn on_placement(&mut self, placement: &Placement) {
-        self.handover.on_placement(placement);
-    }
-
-    fn on_stop(&mut self, effects: &mut Out) {
-        self.handover.on_stop(&self.situation(), effects);
-    }
-
-    fn delays_stop(&self) -> bool {
-        self.handover.is_handing_over()
-    }
-
-    fn usable_members(&self) -> Option<Vec<NodeId>> {
-        let Phase::Leading(leader) = &self.phase else { return None };
-        let situation = self.situation();
-        let proposers = self.handover.standbys(&situation).chain([self.config.id]);
-        Some(
-            [leader.usable_members(&self.reports, &self.subscribers), proposers.map(NodeId::from).collect()]
-                .concat(),
-        )
-    }
-
     /// Only the pre-vote adopts these rosters. Phase 1 and the leader learn of newer ones from the
     /// acceptors' replies.
     fn on_rosters(&mut self, rosters: &Rosters, _effects: &mut Out) {
@@ -671,15 +668,6 @@ impl Role for Proposer {
         }
     }
 
-    fn on_times(&mut self, mut times: Timeouts) {
-        // The window grows with the round trip. While a link is the bottleneck, that would only
-        // lengthen the queue which no renewal can overtake, and so the round trip again.
-        if matches!(&self.phase, Phase::Leading(leader) if leader.awaits_transfer()) {
-            times.round_trip_ms = times.round_trip_ms.min(self.config.tuning.times.round_trip_ms);
-        }
-        self.config.tuning.times = times;
-    }
-
     fn on_link(&mut self, peer: NodeId, up: bool, effects: &mut Out) {
         match (peer, up) {
             (NodeId::Learner(learner), false) => {
@@ -709,38 +697,26 @@ impl Role for Proposer {
         }
     }
 
-    fn on_transfer(&mut self, peer: NodeId, is_under_way: bool, effects: &mut Out) {
-        match (peer, &mut self.phase) {
-            (NodeId::Learner(learner), _) => self.subscribers.on_transfer(learner, is_under_way),
-            (NodeId::Acceptor(acceptor), Phase::Preparing(phase1)) => {
-                phase1.on_transfer(acceptor, is_under_way, self.config.tuning.times, effects);
-            }
-            (NodeId::Acceptor(acceptor), Phase::Leading(leader)) => {
-                leader.on_transfer(acceptor, is_under_way)
-            }
-            (NodeId::Acceptor(acceptor), Phase::PreVote(_)) => {
-                self.suspension.iter_mut().for_each(|it| it.on_transfer(acceptor, is_under_way));
-            }
-            (NodeId::Proposer(_) | NodeId::Client(_), _) => {}
-        }
-    }
-
-    fn on_cluster_version(&mut self, version: ClusterVersion) {
-        self.version.raise(version);
-    }
-
     #[inline]
     fn cluster_version(&self) -> Option<ClusterVersion> {
         self.version.known()
     }
 
-    #[inline]
-    fn on_clock(&mut self, now_us: &dyn Fn() -> u64) {
-        self.time_us = Some(now_us());
-    }
-
-    fn on_caller(&mut self, client: ClientId, address: CallerId) {
-        self.intake.fair_queue.on_caller(client, address);
+    fn on_event(&mut self, event: Event<'_>, effects: &mut Out) {
+        match event {
+            Event::Cluster(_) => {}
+            Event::ClusterVersion(version) => self.version.raise(version),
+            Event::Client(client, address) => {
+                self.intake.fair_queue.on_caller(client, CallerId::of_address(address.ip()));
+            }
+            Event::Transfer { peer, is_under_way } => self.on_transfer(peer, is_under_way, effects),
+            Event::Quiescence { peer, is_allowed } => self.quiescence.allow(peer, is_allowed),
+            Event::Placement(placement) => self.handover.on_placement(placement),
+            Event::Timeouts(times) => self.on_times(times),
+            Event::Pace(pace) => self.handover.on_pace(pace),
+            Event::Clock(now_us) => self.time_us = Some(now_us()),
+            Event::Stop => self.handover.on_stop(&self.situation(), effects),
+        }
     }
 
     fn end_of_batch(&mut self, effects: &mut Out) {
@@ -757,22 +733,13 @@ impl Role for Proposer {
     }
 
     #[inline]
-    fn standing(&self) -> NodeIdentity {
-        NodeIdentity::default()
-    }
-
-    #[inline]
     fn rosters(&self) -> &Rosters {
         self.phase.rosters(&self.rosters)
     }
 
     #[inline]
-    fn others(&self) -> Option<&Arc<Roster>> {
+    fn extra_roster(&self) -> Option<&Arc<Roster>> {
         self.phase.extra_roster(&self.rosters, &self.election)
-    }
-
-    fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
-        self.quiescence.allow(peer, is_allowed);
     }
 
     fn timer_kind(&self, timer: Timer) -> TimerKind {
@@ -783,9 +750,20 @@ impl Role for Proposer {
         }
     }
 
-    fn spare_disks(&self) -> Option<SpareDisks> {
-        let Phase::Leading(leader) = &self.phase else { return None };
-        Some(leader.spare_disks(&self.reports, &self.subscribers))
+    fn report(&self) -> RoleState {
+        let delays_stop = self.handover.is_handing_over();
+        let Phase::Leading(leader) = &self.phase else {
+            return RoleState { delays_stop, ..RoleState::default() };
+        };
+
+        let mut usable = leader.usable_members(&self.reports, &self.subscribers);
+        usable.extend(self.handover.standbys(&self.situation()).chain([self.config.id]).map(NodeId::from));
+        RoleState {
+            delays_stop,
+            spare_disks: Some(leader.spare_disks(&self.reports, &self.subscribers)),
+            usable_members: Some(usable),
+            ..RoleState::default()
+        }
     }
 
     #[inline]

@@ -86,7 +86,7 @@ fn probes_in(sent: &Sent) -> Vec<(NodeId, u64)> {
 impl World {
     fn step(&mut self, event: impl FnOnce(&mut Proposer, &mut Out)) -> Sent {
         // Control messages are left out here; the tests of handovers drive them.
-        let Ok((released, _control)) = role::step_all(&mut self.proposer, &mut NothingToPersist, event);
+        let Ok(released) = role::step(&mut self.proposer, &mut NothingToPersist, event);
         for order in released.timers {
             match order {
                 TimerCommand::Set(timer, _) => self.timers.push(timer),

@@ -82,7 +82,7 @@ pub struct Fitness {
 
 /// Latency measurements with which a proposer notices that it is slow. The proposer's own code has
 /// no clock, so the process that runs it takes the measurements, and passes them to
-/// `Role::on_pace`.
+/// `Event::Pace`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Pace {

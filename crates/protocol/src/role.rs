@@ -4,38 +4,35 @@
 //! A role is a deterministic state machine, without sockets, files, clocks, threads or random
 //! numbers ("sans I/O"). The host (daemon, simulator or model) hands it events, and the role puts
 //! records, messages and timers into [`Effects`]. The only way to get the messages out is
-//! [`Effects::release_all`], which first makes the records durable (S2). A batch of many events
+//! [`Effects::release`], which first makes the records durable (S2). A batch of many events
 //! needs only one release, which is group commit: one write, one sync, then all replies.
 
+mod event;
+mod state;
 mod write_ahead;
 
 use std::fmt::Debug;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::advice::Deployment;
-use crate::control::{Control, StallReport};
-use crate::fair_scheduling::CallerId;
-use crate::halt::{Halt, HaltCause};
-use crate::handover::Pace;
+use crate::control::Control;
+use crate::halt::Halt;
 use crate::identity::Profile;
-use crate::ids::{ClientId, ClusterId, NodeId, Slot};
+use crate::ids::{NodeId, Slot};
 use crate::membership::disk_positions::DiskPositions;
-use crate::membership::placement::Placement;
-use crate::membership::redundancy::SpareDisks;
 use crate::membership::roster::{Roster, Rosters};
 use crate::message::{Address, Message};
 use crate::transport::handshake::{Members, NodeIdentity};
-use crate::transport::timeouts::Timeouts;
 use crate::value::Value;
 use crate::version::ClusterVersion;
 use crate::wire;
+pub use event::Event;
+pub use state::RoleState;
 use write_ahead::WriteAhead;
 
 /// A role's state machine.
 ///
 /// The host calls [`Role::on_start`] once; then, for each batch of events, the handlers,
-/// [`Role::end_of_batch`], and [`Effects::release_all`]. A new method gets a default.
+/// [`Role::end_of_batch`], and [`Effects::release`]. The remaining methods only read.
 pub trait Role {
     /// The messages that this role receives.
     type Message;
@@ -55,26 +52,7 @@ pub trait Role {
         effects: &mut Effects<Self::Record, Self::Timer>,
     ) -> Result<(), ProtocolViolation>;
 
-    /// Whether this message may name a session, whose id means something in only one cluster.
-    #[doc(hidden)]
-    fn names_session(_message: &Self::Message) -> bool
-    where
-        Self: Sized,
-    {
-        false
-    }
-
-    /// A quorum of acceptors has reported this cluster id. Called once, before any
-    /// [`Role::on_link`].
-    fn on_cluster(&mut self, _cluster: ClusterId, _effects: &mut Effects<Self::Record, Self::Timer>) {}
-
-    /// Another process has sent its rosters. Those that this role knows may be newer.
-    fn on_rosters(&mut self, _rosters: &Rosters, _effects: &mut Effects<Self::Record, Self::Timer>) {}
-
-    /// A timer set earlier has fired.
-    fn on_timer(&mut self, timer: Self::Timer, effects: &mut Effects<Self::Record, Self::Timer>);
-
-    /// A control message has come. Ignore kinds that are for other roles. An error closes the
+    /// A control message has arrived. Ignore kinds that are for other roles. An error closes the
     /// connection.
     fn on_control(
         &mut self,
@@ -85,126 +63,47 @@ pub trait Role {
         Ok(())
     }
 
-    /// A [measured](TimerKind::Measured) timer is about to fire, and the process runs at this pace.
-    fn on_pace(&mut self, _pace: Pace) {}
-
-    /// The members' sites and priorities have changed.
-    fn on_placement(&mut self, _placement: &Placement) {}
-
-    /// The process was asked to stop. It goes on while [`Role::delays_stop`].
-    fn on_stop(&mut self, _effects: &mut Effects<Self::Record, Self::Timer>) {}
-
-    /// Whether the role is still passing on its work after [`Role::on_stop`].
-    fn delays_stop(&self) -> bool {
-        false
-    }
-
-    /// The process has learned of this cluster version, which is higher than any before.
-    fn on_cluster_version(&mut self, _version: ClusterVersion) {}
-
-    /// The cluster version that this role has found by itself, as in the log.
-    fn cluster_version(&self) -> Option<ClusterVersion> {
-        None
-    }
-
-    /// Why this role applies no slots at the moment, if it is stalled. It is only for display.
-    fn stall_report(&self) -> Option<StallReport> {
-        None
-    }
-
-    /// How often a small or slow disk has cut this role's MVCC history short. It is only for
-    /// display.
-    fn history_truncations(&self) -> u64 {
-        0
-    }
-
-    /// For a learner, the lease expiries that it has applied. It is only for display.
-    #[doc(hidden)]
-    fn expired_leases(&self) -> Option<u64> {
-        None
-    }
-
-    /// For a learner, the value of a recently applied slot. It is only for the slow request log.
-    #[doc(hidden)]
-    fn applied_value(&self, _slot: Slot) -> Option<&Value> {
-        None
-    }
-
-    /// For an acceptor, the leader that gets its votes at this moment, or why none does. It is only
-    /// for display.
-    #[doc(hidden)]
-    fn votes_for(&self) -> Option<Result<NodeId, &'static str>> {
-        None
-    }
-
-    /// Whether it has fetched a state that isn't on its disk yet. It is only for display.
-    #[doc(hidden)]
-    fn is_unsaved(&self) -> bool {
-        false
-    }
-
-    /// Whether the size quota has refused a write that still wouldn't fit. It is only for display.
-    #[doc(hidden)]
-    fn is_out_of_quota(&self) -> bool {
-        false
-    }
-
-    /// For a learner, whether a restore, recovery or import is unfinished. It is only for display.
-    #[doc(hidden)]
-    fn is_loading(&self) -> bool {
-        false
-    }
-
-    /// Messages are about to be handled. `now_us` returns the microseconds since 1970. This time is
-    /// only for display: no behaviour of a role may depend on it.
-    fn on_clock(&mut self, _now_us: &dyn Fn() -> u64) {}
-
-    /// Round trips have changed. Timers set from now on must use these timeouts.
-    fn on_times(&mut self, _timeouts: Timeouts) {}
+    /// A timer set earlier has fired.
+    fn on_timer(&mut self, timer: Self::Timer, effects: &mut Effects<Self::Record, Self::Timer>);
 
     /// A connection with `peer` is up, or has ended.
     fn on_link(&mut self, peer: NodeId, up: bool, effects: &mut Effects<Self::Record, Self::Timer>);
 
-    /// A [transfer](crate::transport#transfers) to or from `peer` has made progress, or has ended.
-    /// While it is under way, the peer is alive, and replies are late but not lost.
-    fn on_transfer(
-        &mut self,
-        _peer: NodeId,
-        _is_under_way: bool,
-        _effects: &mut Effects<Self::Record, Self::Timer>,
-    ) {
-    }
+    /// Another process has sent its rosters. Those that this role knows may be newer.
+    fn on_rosters(&mut self, _rosters: &Rosters, _effects: &mut Effects<Self::Record, Self::Timer>) {}
 
-    /// A connected client counts as this caller, derived from its address.
-    fn on_caller(&mut self, _client: ClientId, _address: CallerId) {}
-
-    /// A client has connected from this address. It is only for the audit log.
-    #[doc(hidden)]
-    fn on_client_address(&mut self, _client: ClientId, _address: SocketAddr) {}
+    /// The host has observed something else.
+    fn on_event(&mut self, _event: Event<'_>, _effects: &mut Effects<Self::Record, Self::Timer>) {}
 
     /// All events of the batch were handled. The role sends here what it has grouped.
     fn end_of_batch(&mut self, effects: &mut Effects<Self::Record, Self::Timer>);
 
+    /// The role's state, for health checks, metrics and shutdown.
+    fn report(&self) -> RoleState {
+        RoleState::default()
+    }
+
     /// The identity that the role presents in a hello. Only called while all effects are released.
-    fn standing(&self) -> NodeIdentity;
+    fn identity(&self) -> NodeIdentity {
+        NodeIdentity::default()
+    }
 
     /// The rosters that this role knows. The host dials their members, and admits them.
     fn rosters(&self) -> &Rosters;
 
+    /// Another roster whose members the role must reach: they are about to join, or have just left.
+    fn extra_roster(&self) -> Option<&Arc<Roster>> {
+        None
+    }
+
     /// At its start: the cluster to which its data belongs, with the roster if it has that (S13).
-    #[doc(hidden)]
     fn stored_cluster(&self) -> Option<Profile> {
-        Profile::of(&Members { cluster: self.standing().cluster, rosters: self.rosters().clone() })
+        Profile::of(&Members { cluster: self.identity().cluster, rosters: self.rosters().clone() })
     }
 
     /// The members that this role knew before its restart. The host dials them too, in case the
     /// cluster file is outdated.
     fn remembered_members(&self) -> Option<&Members> {
-        None
-    }
-
-    /// Another roster whose members the role must reach: they are about to join, or have just left.
-    fn others(&self) -> Option<&Arc<Roster>> {
         None
     }
 
@@ -214,13 +113,13 @@ pub trait Role {
         None
     }
 
-    /// How many disks the cluster may lose at the moment. Only a leader knows.
-    fn spare_disks(&self) -> Option<SpareDisks> {
+    /// The cluster version that this role has found by itself, as in the log.
+    fn cluster_version(&self) -> Option<ClusterVersion> {
         None
     }
 
-    /// The members that the cluster could rely on if others failed. Only a leader knows.
-    fn usable_members(&self) -> Option<Vec<NodeId>> {
+    /// For a learner, the value of a recently applied slot. It is only for the slow request log.
+    fn applied_value(&self, _slot: Slot) -> Option<&Value> {
         None
     }
 
@@ -235,28 +134,28 @@ pub trait Role {
         TimerKind::Plain
     }
 
-    /// Says whether the connection that has just opened to a daemon allows
-    /// [quiescence](crate::transport#quiescence). Without this call, none does.
-    #[doc(hidden)]
-    fn allow_quiescence(&mut self, _peer: NodeId, _is_allowed: bool) {}
+    /// Whether this message may name a session, whose id means something in only one cluster.
+    fn names_session(_message: &Self::Message) -> bool
+    where
+        Self: Sized,
+    {
+        false
+    }
 }
 
 /// One event-loop step of a bare role: `handle_events`, the end of the batch, and the release. For
 /// hosts that deliver messages and fire timers by hand: the lessons and tests. `synod-process` adds
 /// connections and a clock.
-pub fn step_all<R: Role, P: Persist<R::Record>>(
+pub fn step<R: Role, P: Persist<R::Record>>(
     role: &mut R,
     disk: &mut P,
     handle_events: impl FnOnce(&mut R, &mut Effects<R::Record, R::Timer>),
-) -> Result<AllReleased<R::Timer>, P::Error> {
+) -> Result<Released<R::Timer>, P::Error> {
     let mut effects = Effects::default();
     handle_events(role, &mut effects);
     role.end_of_batch(&mut effects);
-    effects.release_all(disk)
+    effects.release(disk)
 }
-
-/// All that leaves a role. A host that leaves out a kind of message or timer says why.
-type AllReleased<T> = (Released<T>, Option<Box<ControlEffects>>);
 
 /// A message that its sender may not send. Its connection is closed, and nothing else changes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -353,26 +252,15 @@ pub enum TimerCommand<T> {
     Cancel(T),
 }
 
-/// The effects for which [`Released`] has no field.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct ControlEffects {
-    /// Control messages, in order. They leave before the other messages of their batch.
-    pub messages: Vec<(NodeId, Control)>,
-    /// The peers whose connections are closed, with all that still waits to be sent on them.
-    #[doc(hidden)]
-    pub hang_ups: Vec<NodeId>,
-}
-
-/// What a role wants to happen. Only [`Effects::release_all`] can take the messages out.
+/// What a role wants to happen. Only [`Effects::release`] can take the messages out.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Effects<R, T> {
     batch: WriteAhead<R>,
     fills: Vec<Fill>,
     timers: Vec<TimerCommand<T>>,
     halt: Option<Box<Halt>>,
-    /// Boxed, since few batches have any.
-    control: Option<Box<ControlEffects>>,
+    controls: Vec<(NodeId, Control)>,
+    hang_ups: Vec<NodeId>,
 }
 
 /// A missing value in a message, and the slot whose value belongs there.
@@ -385,19 +273,31 @@ struct Fill {
 
 impl<R, T> Default for Effects<R, T> {
     fn default() -> Self {
-        Effects { batch: WriteAhead::new(), fills: Vec::new(), timers: Vec::new(), halt: None, control: None }
+        Effects {
+            batch: WriteAhead::new(),
+            fills: Vec::new(),
+            timers: Vec::new(),
+            halt: None,
+            controls: Vec::new(),
+            hang_ups: Vec::new(),
+        }
     }
 }
 
-/// Effects that may leave the process: all records are durable.
+/// Effects that may leave the process: all records are durable. A host that leaves out one of the
+/// fields says why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Released<T> {
+    /// Control messages, in order. They leave before the other messages of their batch.
+    pub controls: Vec<(NodeId, Control)>,
     /// Messages, in the order in which they were sent.
     pub messages: Vec<(NodeId, Message)>,
     /// Timer commands, in order.
     pub timers: Vec<TimerCommand<T>>,
+    /// The peers whose connections are closed, with all that still waits to be sent on them.
+    pub hang_ups: Vec<NodeId>,
     /// Why the process must end, once the messages are out.
-    pub halt: Option<String>,
+    pub halt: Option<Box<Halt>>,
 }
 
 impl<R, T> Effects<R, T> {
@@ -432,31 +332,18 @@ impl<R, T> Effects<R, T> {
 
     /// Sends a control message.
     pub fn send_control(&mut self, to: impl Into<NodeId>, control: Control) {
-        self.control.get_or_insert_default().messages.push((to.into(), control));
+        self.controls.push((to.into(), control));
     }
 
     /// Closes the connection with a peer, and drops what hasn't been sent on it.
     #[doc(hidden)]
     pub fn hang_up(&mut self, peer: impl Into<NodeId>) {
-        self.control.get_or_insert_default().hang_ups.push(peer.into());
+        self.hang_ups.push(peer.into());
     }
 
-    /// Ends the process. `why` should say what the operator must do. The first reason counts.
-    pub fn halt(&mut self, why: impl Into<String>) {
-        self.halt_for(HaltCause::Unusable.because(why));
-    }
-
-    /// Like [`Effects::halt`], with a cause on which the host can act.
-    #[doc(hidden)]
-    pub fn halt_for(&mut self, halt: Halt) {
+    /// Ends the process. The first reason counts.
+    pub fn halt(&mut self, halt: Halt) {
         self.halt.get_or_insert_with(|| halt.into());
-    }
-
-    /// Takes the halt out, for a host that needs more than the words in [`Released::halt`].
-    #[doc(hidden)]
-    #[inline]
-    pub fn take_halt(&mut self) -> Option<Box<Halt>> {
-        self.halt.take()
     }
 
     /// Whether the release will write to the disk.
@@ -470,21 +357,21 @@ impl<R, T> Effects<R, T> {
             && self.batch.message_count() == 0
             && self.timers.is_empty()
             && self.halt.is_none()
-            && self.control.is_none()
+            && self.controls.is_empty()
+            && self.hang_ups.is_empty()
     }
 
-    /// Makes the records durable, then returns the messages and timers, with the control messages
-    /// if there are any. After an error, nothing leaves.
+    /// Makes the records durable, then returns all other effects. After an error, nothing leaves.
     ///
     /// Holes are filled first, so they get the votes from before this batch.
     #[inline]
-    pub fn release_all<P: Persist<R>>(mut self, persist: &mut P) -> Result<AllReleased<T>, P::Error> {
+    pub fn release<P: Persist<R>>(mut self, persist: &mut P) -> Result<Released<T>, P::Error> {
         if !self.fills.is_empty() {
             self.fill_holes(persist)?;
         }
         let messages = self.batch.release(|records| persist.persist(records))?;
-        let halt = self.halt.map(|halt| halt.worded(Deployment::Daemons));
-        Ok((Released { messages, timers: self.timers, halt }, self.control))
+        let Effects { controls, timers, hang_ups, halt, .. } = self;
+        Ok(Released { controls, messages, timers, hang_ups, halt })
     }
 
     /// Fills the holes. Drops each message with a value that a transient error keeps from loading.

@@ -8,7 +8,7 @@ use synod_acceptor::{Acceptor, Durable, Record};
 use synod_daemon::{Maintenance, random_u64};
 use synod_learner::Learner;
 use synod_proposer::Proposer;
-use synod_protocol::role::{Never, Persist, Role};
+use synod_protocol::role::{Effects, Event, Never, Persist, Role};
 use synod_protocol::{AcceptorId, Cluster, ClusterVersion, LearnerId, ProposerId};
 use synod_store::MemoryStorage;
 
@@ -43,7 +43,9 @@ impl Votes {
     pub(crate) fn acceptor(&self, id: AcceptorId, cluster: &Cluster) -> Acceptor {
         let (durable, version) = self.disk().clone();
         let mut acceptor = Acceptor::new(synod_acceptor::Config::new(id, cluster), durable);
-        version.into_iter().for_each(|version| acceptor.on_cluster_version(version));
+        version
+            .into_iter()
+            .for_each(|version| acceptor.on_event(Event::ClusterVersion(version), &mut Effects::default()));
         acceptor
     }
 }

@@ -105,7 +105,7 @@ impl AcceptorCell {
         let grouped = self.absorbed > 1;
         self.role.end_of_batch(&mut self.pending);
         let released =
-            std::mem::take(&mut self.pending).release_all(&mut Syncs(&mut self.durable)).map(leave_out);
+            std::mem::take(&mut self.pending).release(&mut Syncs(&mut self.durable)).map(leave_out);
         self.absorbed = 0;
         let (durable, memory, id) = (self.durable.clone(), self.role.durable().clone(), self.id());
         let index = self.index;
@@ -125,7 +125,7 @@ impl AcceptorCell {
         let mut disk = Crashes { durable: &mut self.durable.clone(), kept: 0, records: 0 };
         let mut pending = self.pending.clone();
         self.role.clone().end_of_batch(&mut pending);
-        drop(pending.release_all(&mut disk));
+        drop(pending.release(&mut disk));
         u8::try_from(disk.records).unwrap()
     }
 
@@ -135,7 +135,7 @@ impl AcceptorCell {
         let before = self.durable.clone();
         self.role.end_of_batch(&mut self.pending);
         let mut disk = Crashes { durable: &mut self.durable, kept: usize::from(kept), records: 0 };
-        let released = std::mem::take(&mut self.pending).release_all(&mut disk).map(leave_out);
+        let released = std::mem::take(&mut self.pending).release(&mut disk).map(leave_out);
         let (lost, synced) = (disk.records > usize::from(kept), disk.records);
         let id = self.durable.head().acceptor;
         let durable = self.durable.clone();
@@ -160,7 +160,13 @@ impl AcceptorCell {
             // Without records, there is nothing to wait for, and nothing that a crash could lose.
             Ok(released) if synced == 0 => drop_all(released),
             Ok(released) => released,
-            Err(Lost) => Released { messages: Vec::new(), timers: Vec::new(), halt: None },
+            Err(Lost) => Released {
+                controls: Vec::new(),
+                messages: Vec::new(),
+                timers: Vec::new(),
+                hang_ups: Vec::new(),
+                halt: None,
+            },
         };
         check_released(index, &before, &durable, released, &mut outcome);
         outcome
@@ -174,7 +180,7 @@ pub(crate) fn in_memory(kept: &StoredVote) -> &Value {
 
 /// Drops all messages: it is as if they had never been sent.
 fn drop_all(released: Released<Timer>) -> Released<Timer> {
-    Released { messages: Vec::new(), timers: released.timers, halt: None }
+    Released { messages: Vec::new(), halt: None, ..released }
 }
 
 /// Checks an acceptor's messages against its disk, and notes what they claim.

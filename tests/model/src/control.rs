@@ -2,13 +2,12 @@
 //! so that a role can't begin to use one unnoticed. The simulator runs them all.
 
 use synod_protocol::Control;
-use synod_protocol::role::{ControlEffects, Released};
+use synod_protocol::role::Released;
 
 /// What a role has released, without the kinds that this file names.
-pub(crate) fn leave_out<T>((released, control): (Released<T>, Option<Box<ControlEffects>>)) -> Released<T> {
-    let Some(control) = control else { return released };
+pub(crate) fn leave_out<T>(released: Released<T>) -> Released<T> {
     // A hang-up is left out: it loses messages, as any world may.
-    for (to, message) in &control.messages {
+    for (to, message) in &released.controls {
         match message {
             // `ProposerCell` makes up the notes of a handover at any time, whatever was sent.
             Control::Relay(..) => {}

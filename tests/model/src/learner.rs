@@ -60,7 +60,7 @@ impl LearnerCell {
 
     fn take(&mut self, mut effects: Out) -> Vec<(NodeId, Message)> {
         self.role.end_of_batch(&mut effects);
-        let Ok(released) = effects.release_all(&mut NothingToPersist).map(leave_out);
+        let Ok(released) = effects.release(&mut NothingToPersist).map(leave_out);
         for order in released.timers {
             match order {
                 TimerCommand::Set(timer, _) => self.timers.insert(timer),

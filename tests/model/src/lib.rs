@@ -2,7 +2,7 @@
 //! these worlds (I1-I6, I8, I13).
 //!
 //! The model runs the `Acceptor`, `Proposer` and `Learner` that ship, through `Role` and
-//! `Effects::release_all` ([`acceptor`], [`proposer`], [`learner`]). Messages are lost, repeated
+//! `Effects::release` ([`acceptor`], [`proposer`], [`learner`]). Messages are lost, repeated
 //! and reordered. The timers that a world names fire at any moment. [`control`] says what becomes
 //! of control messages. An acceptor's disk has durable and pending records, and a crash keeps any
 //! prefix of the pending ones. A ghost ([`history`]) remembers what was ever voted for, asked for

@@ -83,7 +83,7 @@ impl ProposerCell {
         let mut effects = Out::default();
         let ask = ToProposer::Status { request: 0 };
         self.role.clone().on_message(CLIENT.into(), ask, &mut effects).expect("clients ask");
-        let Ok(released) = effects.release_all(&mut NothingToPersist).map(leave_out);
+        let Ok(released) = effects.release(&mut NothingToPersist).map(leave_out);
         let [(_, Message::Client(ToClient::Status { status: Status::Proposer(status), .. }))] =
             released.messages.as_slice()
         else {
@@ -95,7 +95,7 @@ impl ProposerCell {
     /// Ends a batch of events: sets its timers, and returns its messages.
     fn take(&mut self, mut effects: Out) -> Vec<(NodeId, Message)> {
         self.role.end_of_batch(&mut effects);
-        let Ok(released) = effects.release_all(&mut NothingToPersist).map(leave_out);
+        let Ok(released) = effects.release(&mut NothingToPersist).map(leave_out);
         for order in released.timers {
             match order {
                 TimerCommand::Set(timer, _) => self.timers.insert(timer),
@@ -284,16 +284,17 @@ impl ProposerCell {
     /// p1 hears of a higher priority until it offers the lead, and is told that p2 is ready. Notes
     /// aren't among the model's messages: they may arrive at any time, whatever was sent.
     pub(crate) fn hand_over(mut self) -> Option<Outcome> {
-        let (ballot, _) = self.role.leadership().filter(|_| self.id.0 == 1 && !self.role.delays_stop())?;
+        let (ballot, _) =
+            self.role.leadership().filter(|_| self.id.0 == 1 && !self.role.report().delays_stop)?;
         let mut fitness = Fitness::default();
         (fitness.priority, fitness.peers) = (1, u32::MAX);
         for _ in 0..100 {
-            if !self.role.delays_stop() {
+            if !self.role.report().delays_stop {
                 self.on_note(HandoverNote::Candidate(fitness));
                 self.role.on_timer(Timer::Succession, &mut Out::default());
             }
         }
-        assert!(self.role.delays_stop(), "a leader ignores a higher priority");
+        assert!(self.role.report().delays_stop, "a leader ignores a higher priority");
         let sends = self.on_note(HandoverNote::Ready(ballot));
         let mut outcome = self.outcome(sends);
         outcome.reach(Goal::HandedOver);

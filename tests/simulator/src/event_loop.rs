@@ -11,7 +11,8 @@ use synod_acceptor::{Acceptor, VoteLogError};
 use synod_process::{Batch, HostEvent as Arrived, Process, StepOutput};
 use synod_proposer::Proposer;
 use synod_protocol::NodeId;
-use synod_protocol::role::{Effects, Never, NothingToPersist, Role};
+use synod_protocol::advice::Deployment;
+use synod_protocol::role::{Effects, Event as RoleEvent, Never, NothingToPersist, Role};
 
 use crate::coverage::{Happening, Slowness};
 use crate::node::{Driven, Input, Recorder, Running, Timer, Votes};
@@ -67,7 +68,7 @@ impl<T: Tracer> World<T> {
         let goes_on = match &mut running {
             Running::Acceptor(process, votes) => self.step_acceptor(index, process, votes, &mut inputs)?,
             Running::Proposer(process) => {
-                process.role.on_clock(&|| self.now);
+                process.role.on_event(RoleEvent::Clock(&|| self.now), &mut Effects::default());
                 self.step_in_parts(index, process, &mut inputs, Self::inspect_proposer, Self::preview_timers)?
             }
             Running::Learner(process) => self.step_learner(index, process, &mut inputs)?,
@@ -350,7 +351,7 @@ impl<T: Tracer> World<T> {
             if let synod_process::HostCommand::Open { node, .. } = order
                 && !matches!(node, NodeId::Client(_))
             {
-                process.role.allow_quiescence(node, self.plan.allows_quiescence());
+                process.allow_quiescence(node, self.plan.allows_quiescence());
             }
             self.obey(index, order, at)?;
         }
@@ -358,8 +359,8 @@ impl<T: Tracer> World<T> {
             self.send_control(id, to, control);
         }
         let Some(StepOutput { messages, halt, .. }) = done else { return Ok(true) };
-        if let Some(why) = halt {
-            return self.on_halt(index, &why).map(|()| false);
+        if let Some(halt) = halt {
+            return self.on_halt(index, &halt.worded(Deployment::Daemons)).map(|()| false);
         }
         messages
             .iter()

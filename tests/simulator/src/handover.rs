@@ -2,7 +2,7 @@
 //! preferred proposer (I24).
 
 use synod_process::{Batch, Process};
-use synod_protocol::role::Role;
+use synod_protocol::role::{Event, Role};
 use synod_protocol::{Control, Location, NodeId, Placement, ProposerId};
 
 use crate::coverage::Happening;
@@ -34,7 +34,7 @@ pub(crate) fn obey<R: Role>(
 ) -> Check {
     match request {
         Some(request) => process.role.on_control(OPERATOR.into(), request, batch)?,
-        None => process.role.on_stop(batch),
+        None => process.role.on_event(Event::Stop, batch),
     }
     Ok(())
 }
@@ -83,7 +83,7 @@ impl<T: Tracer> World<T> {
         let (Some(down_us), Some(Running::Proposer(process))) = (node.stops_for, &node.process) else {
             return;
         };
-        if !process.role.delays_stop() {
+        if !process.role.report().delays_stop {
             let down_us = if self.is_calm { 1_000 } else { down_us };
             self.end(index, false);
             self.start_later(index, down_us, down_us);

@@ -16,10 +16,8 @@ use synod_learner::{Config, Timer};
 use synod_process::{Batch, Process};
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::ToLearner;
-use synod_protocol::role::{Never, ProtocolViolation, Role};
-use synod_protocol::transport::handshake::NodeIdentity;
-use synod_protocol::transport::timeouts::Timeouts;
-use synod_protocol::{ClusterId, ClusterVersion, Control, LearnerId, NodeId, Rosters, Slot};
+use synod_protocol::role::{self, Never, ProtocolViolation, Role};
+use synod_protocol::{ClusterVersion, Control, LearnerId, NodeId, Rosters, Slot};
 
 use crate::coverage::Happening;
 use crate::event_loop::GoesOn;
@@ -89,28 +87,20 @@ impl Role for Learner {
     hand_on! {
         on_start();
         on_message(from: NodeId, message: ToLearner) -> Result<(), ProtocolViolation>;
-        on_cluster(cluster: ClusterId);
         on_rosters(rosters: &Rosters);
         on_timer(timer: Timer);
         on_control(from: NodeId, control: Control) -> Result<(), ProtocolViolation>;
         on_link(peer: NodeId, up: bool);
-        on_transfer(peer: NodeId, is_under_way: bool);
         end_of_batch();
     }
-    fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
-        self.stored.role().allow_quiescence(peer, is_allowed);
-    }
-    fn on_times(&mut self, times: Timeouts) {
-        self.stored.role().on_times(times);
-    }
-    fn on_cluster_version(&mut self, version: ClusterVersion) {
-        self.stored.role().on_cluster_version(version);
+    fn on_event(&mut self, event: role::Event<'_>, batch: &mut Batch<Self>) {
+        // All simulated clients share one address, and would count as one caller.
+        if !matches!(event, role::Event::Client(..)) {
+            self.stored.role().on_event(event, batch);
+        }
     }
     fn cluster_version(&self) -> Option<ClusterVersion> {
         self.stored.as_role().cluster_version()
-    }
-    fn standing(&self) -> NodeIdentity {
-        self.stored.as_role().standing()
     }
     fn rosters(&self) -> &Rosters {
         self.stored.as_role().rosters()

@@ -11,7 +11,7 @@ use synod_protocol::message::{
     Chosen, Consistency, Fetched, Message, Read, ReadOutcome, SnapshotChunk, SnapshotFetch, StateHashes,
     StreamMode, Subscribe, ToAcceptor, ToClient, ToLearner, ToProposer,
 };
-use synod_protocol::role::{Effects, NothingToPersist, Released, Role, TimerCommand};
+use synod_protocol::role::{Effects, Event, NothingToPersist, Released, Role, TimerCommand};
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, Cluster, ClusterId, Control, DiskId, LearnerId, NodeId, ProposerId, Roster,
     Rosters, Slot, Value, role,
@@ -67,7 +67,7 @@ impl World {
         for id in ids {
             world.step(id, |learner, effects| {
                 learner.on_start(effects);
-                learner.on_cluster(ClusterId(1), effects);
+                learner.on_event(Event::Cluster(ClusterId(1)), effects);
                 learner.on_link(ProposerId(1).into(), true, effects);
                 learner.on_link(AcceptorId(1).into(), true, effects);
                 let others = ids.into_iter().filter(|other| *other != id);
@@ -84,9 +84,8 @@ impl World {
         event: impl FnOnce(&mut Learner, &mut Effects<role::Never, Timer>),
     ) -> Vec<(NodeId, Message)> {
         let learner = self.learners.get_mut(&id).unwrap();
-        let (Released { messages, halt, .. }, controls) =
-            host::step_with_controls(learner, &mut NothingToPersist, event);
-        if let Some(why) = halt {
+        let Ok(Released { controls, messages, halt, .. }) = role::step(learner, &mut NothingToPersist, event);
+        if let Some(why) = halt.map(|halt| halt.fact) {
             self.learners.remove(&id);
             self.halted.insert(id, why);
         }

@@ -70,7 +70,7 @@ fn deliver_to(
 ) -> (Vec<(NodeId, Message)>, Option<String>) {
     let released =
         host::step(role, records, |role, effects| role.on_message(P1.into(), message, effects).unwrap());
-    (released.messages, released.halt)
+    (released.messages, released.halt.map(|halt| halt.fact))
 }
 
 /// One incarnation of a proposer, with the acceptors that run.

@@ -7,7 +7,7 @@ use synod_protocol::message::{
     WatchCursor, WatchRequest,
 };
 use synod_protocol::rights::{Access, Actor, RightsChange};
-use synod_protocol::role::{Effects, NothingToPersist, Role};
+use synod_protocol::role::{Effects, Event, NothingToPersist, Role};
 use synod_protocol::{Ballot, ClientId, ClusterId, LearnerId, NodeId, ProposerId, Slot, wire};
 use synod_store::MemoryStorage;
 
@@ -29,7 +29,7 @@ impl Asked {
         let mut asked = Asked { learner, slot: Slot::ZERO };
         let mut effects = Effects::default();
         asked.learner.on_start(&mut effects);
-        asked.learner.on_cluster(ClusterId(1), &mut effects);
+        asked.learner.on_event(Event::Cluster(ClusterId(1)), &mut effects);
         asked.choose(&Command::Open { nonce: 1 });
         let (user, role) = (|| "u".to_string(), || "r".to_string());
         asked.change(&RightsChange::AddUser { user: user(), password: None });

@@ -10,6 +10,7 @@ use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::message::{Fetch, FormStep, Message, Promise};
 use synod_protocol::role::{Effects, Persist, Released, TimerCommand};
 use synod_protocol::transport::timeouts::RoundTrips;
+use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::value::Entry;
 use synod_protocol::{AcceptorId, DiskId, LearnerId, QuorumSystem, Roster, Value};
 
@@ -90,7 +91,7 @@ impl World {
         }
         self.acceptor.end_of_batch(&mut effects);
         // Relayed notes and the timer for disk space are left out: these tests cause neither.
-        let Ok((released, _control)) = effects.release_all(&mut Memory(&mut self.durable));
+        let Ok(released) = effects.release(&mut Memory(&mut self.durable));
         released
     }
 
@@ -330,10 +331,13 @@ fn a_timeout_from_when_the_network_was_slow_does_not_last() {
     let restart = |ms| [TimerCommand::Set(Timer::LeaderSilent, Delay::exactly(ms))];
     let probe = ToAcceptor::Probe { probe: 1, known: RosterVersion::default() };
     let usual = Timeouts::new(world.acceptor.config.election_timeout_ms, RoundTrips::default());
-    world.acceptor.on_times(Timeouts { election_timeout_ms: 20 * usual.election_timeout_ms, ..usual });
+    world.acceptor.on_event(
+        Event::Timeouts(Timeouts { election_timeout_ms: 20 * usual.election_timeout_ms, ..usual }),
+        &mut Effects::default(),
+    );
     assert_eq!(timers(&mut world, accept(1, 1, 0, &[])), restart(20 * usual.election_timeout_ms));
     assert_eq!(timers(&mut world, probe.clone()), []);
-    world.acceptor.on_times(usual);
+    world.acceptor.on_event(Event::Timeouts(usual), &mut Effects::default());
     let restarted = restart(usual.election_timeout_ms);
     assert_eq!(timers(&mut world, probe.clone()), restarted, "the timer runs for the long time");
     assert_eq!(timers(&mut world, probe), [], "every probe would put it off");
@@ -358,9 +362,9 @@ fn a_leader_whose_connection_closes_is_silent_at_once_until_its_next_word() {
 #[test]
 fn i26_the_trickling_probes_of_a_former_leader_are_no_sign_of_life() {
     let is_silent_after_probe = |world: &mut World, from| {
-        world.acceptor.on_transfer(P1, true, &mut Effects::default());
+        world.acceptor.on_event(Event::Transfer { peer: P1, is_under_way: true }, &mut Effects::default());
         world.one(from, ToAcceptor::Probe { probe: 1, known: RosterVersion::default() });
-        world.acceptor.on_transfer(P1, true, &mut Effects::default());
+        world.acceptor.on_event(Event::Transfer { peer: P1, is_under_way: true }, &mut Effects::default());
         world.acceptor.detector.is_silent()
     };
 
@@ -380,7 +384,7 @@ fn i26_a_leader_whose_probes_follow_its_heartbeats_without_a_pause_falls_silent(
     // Returns whether the leader timer was restarted.
     let trickle_probe = |world: &mut World| {
         let mut effects = Effects::default();
-        world.acceptor.on_transfer(P1, true, &mut effects);
+        world.acceptor.on_event(Event::Transfer { peer: P1, is_under_way: true }, &mut effects);
         let probed = world.batch([(P1, ToAcceptor::Probe { probe: 1, known: RosterVersion::default() })]);
         !effects.is_empty() || !probed.timers.is_empty()
     };
@@ -412,7 +416,7 @@ fn s12_an_acceptor_that_is_not_open_votes_on_nothing() {
             assert_eq!(world.durable, before);
         }
         assert_eq!(world.one(L1, ToAcceptor::QuorumRead { round: 1, known: RosterVersion::default() }), None);
-        assert_eq!(world.acceptor.standing().cluster, None);
+        assert_eq!(world.acceptor.identity().cluster, None);
     }
 }
 
@@ -436,6 +440,6 @@ fn s12_formation_has_two_steps_and_neither_can_be_skipped_or_changed() {
     assert!(world.form(open(5, roster(1, &[(1, 11)]))).is_some(), "other members");
     let cluster = first().cluster(5, &Limits::default());
     world.restart();
-    assert_eq!(world.acceptor.standing().cluster, Some(cluster));
+    assert_eq!(world.acceptor.identity().cluster, Some(cluster));
     assert!(world.form(FormStep::Prepare { formation: 5, disk: DiskId(11) }).is_some(), "open already");
 }

@@ -45,7 +45,7 @@ impl Voting {
         let positions = match disk_positions::check(head, own, ballot.proposer, ballot, reported) {
             Ok(advanced) => advanced,
             Err(why) => {
-                effects.halt_for(HaltCause::LostVotes.because(why));
+                effects.halt(HaltCause::LostVotes.because(why));
                 self.position.evidence(head, reported)
             }
         };

@@ -94,7 +94,7 @@ impl World {
         self.role.on_message(from, message, &mut effects).unwrap();
         self.role.end_of_batch(&mut effects);
         // The timer for disk space is left out: an Accept that waits for it counts as lost.
-        let (released, _control) = effects.release_all(&mut self.vote_log).unwrap();
+        let released = effects.release(&mut self.vote_log).unwrap();
         self.vote_log.after_batch().unwrap();
         self.vote_log.update_acceptor(&mut self.role).unwrap();
         assert!(released.messages.len() <= 1 && released.halt.is_none(), "{released:?}");
@@ -305,7 +305,7 @@ fn s12_positions_of_other_disks_outlive_restarts_and_truncation() {
         let again = World::open(&disk, 0);
         assert_eq!(again.role.durable().head().positions, positions);
         assert!(
-            again.role.standing().position >= world.role.standing().position,
+            again.role.identity().position >= world.role.identity().position,
             "S2: what was reported was synced"
         );
     }

@@ -385,7 +385,7 @@ pub(crate) fn every_batch_on_a_full_disk() {
                 let mut effects = Effects::default();
                 role.on_message(ProposerId(1).into(), accept, &mut effects).unwrap();
                 role.end_of_batch(&mut effects);
-                let released = effects.release_all(&mut vote_log);
+                let released = effects.release(&mut vote_log);
                 let reported = released
                     .and_then(|_| vote_log.after_batch())
                     .and_then(|()| vote_log.update_acceptor(&mut role));

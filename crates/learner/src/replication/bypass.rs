@@ -204,8 +204,8 @@ mod tests {
             };
             bypass.on_tick(100, &now, &mut effects);
             while !effects.is_empty() {
-                let Ok((released, control)) = std::mem::take(&mut effects).release_all(&mut NothingToPersist);
-                lost += control.map_or(0, |control| control.hang_ups.len());
+                let Ok(released) = std::mem::take(&mut effects).release(&mut NothingToPersist);
+                lost += released.hang_ups.len();
                 for message in released.messages {
                     let (NodeId::Acceptor(to), Message::Acceptor(ToAcceptor::Fetch(Fetch { first, .. }))) =
                         message

@@ -74,8 +74,8 @@ fn s12_a_state_is_continued_only_in_its_own_cluster() {
         let mut learner = Driver::new().learner;
         let mut effects = Effects::default();
         learner.on_cluster(ClusterId(cluster), &mut effects);
-        let halt = effects.release_all(&mut NothingToPersist).unwrap().0.halt;
-        assert_eq!(halt.is_some_and(|why| why.contains("S12")), halts, "{cluster}");
+        let halt = effects.release(&mut NothingToPersist).unwrap().halt;
+        assert_eq!(halt.is_some_and(|halt| halt.fact.contains("S12")), halts, "{cluster}");
     }
 }
 

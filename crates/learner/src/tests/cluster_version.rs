@@ -44,12 +44,12 @@ fn s7_a_slot_of_a_newer_cluster_version_is_not_applied() {
         at(BatchVersion(BatchVersion::NEWEST.0 + 1)),
         at(BatchVersion::NEWEST),
     ];
-    let released = role::step_all(&mut driver.learner, &mut NothingToPersist, |learner, effects| {
+    let released = role::step(&mut driver.learner, &mut NothingToPersist, |learner, effects| {
         let fetched = Fetched { first: Slot(1), values, held: Slot(3), floor: Slot(1) };
         learner.on_message(AcceptorId(1).into(), ToLearner::Fetched(fetched), effects).unwrap();
     });
     let unsupported = format!("slot 2 has cluster version {}", ClusterVersion::NEWEST.number() + 1);
-    assert!(released.unwrap().0.halt.unwrap().contains(&unsupported));
+    assert!(released.unwrap().halt.unwrap().fact.contains(&unsupported));
     assert_eq!((driver.applied(), driver.learner.stall()), (1, Some(Stall::UnsupportedClusterVersion)));
     driver.learner.assert_invariants();
 }
@@ -62,7 +62,9 @@ fn s7_a_learner_lets_no_older_leader_raise_the_version() {
         (Some(ClusterVersion::V3), BatchVersion::V2),
     ] {
         let mut driver = Driver::of(1, |_| {});
-        known.into_iter().for_each(|version| driver.learner.on_cluster_version(version));
+        known.into_iter().for_each(|version| {
+            driver.learner.on_event(Event::ClusterVersion(version), &mut Effects::default())
+        });
         let sent = sent_to(&driver.link(ProposerId(2), true), ProposerId(2));
         let [Message::Proposer(ToProposer::Subscribe(subscribe))] = &sent[..] else { panic!("{sent:?}") };
         assert_eq!(subscribe.rules, allowed, "{known:?}");
@@ -72,9 +74,12 @@ fn s7_a_learner_lets_no_older_leader_raise_the_version() {
 #[test]
 fn only_a_stalled_learner_reports_a_stall() {
     let mut driver = Driver::of(1, |_| {});
-    assert_eq!(driver.learner.stall_report(), None);
-    driver.learner.on_cluster_version(ClusterVersion::new(ClusterVersion::NEWEST.number() + 1).unwrap());
-    let report = driver.learner.stall_report().unwrap();
+    assert_eq!(driver.learner.report().stall, None);
+    driver.learner.on_event(
+        Event::ClusterVersion(ClusterVersion::new(ClusterVersion::NEWEST.number() + 1).unwrap()),
+        &mut Effects::default(),
+    );
+    let report = driver.learner.report().stall.unwrap();
     assert_eq!(report.name, "unsupported_cluster_version");
     assert_eq!(report.reason, "this release doesn't support the cluster version");
 }

@@ -48,7 +48,7 @@ impl World {
     }
 
     fn run(&mut self, batch: impl FnOnce(&mut Learner<SmallStorage<5>>, &mut Out)) -> Sent {
-        let (released, _control) = role::step_all(&mut self.learner, &mut NothingToPersist, batch).unwrap();
+        let released = role::step(&mut self.learner, &mut NothingToPersist, batch).unwrap();
         for order in released.timers {
             match order {
                 TimerCommand::Set(Timer::Transfer, delay) => self.transfer_ms = Some(delay.most_ms),

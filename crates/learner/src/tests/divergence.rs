@@ -61,9 +61,9 @@ impl Peers {
     ) {
         let learner = &mut self.drivers.get_mut(&id).unwrap().learner;
         // Control messages are left out: no comparison of states uses them.
-        let (released, _control) = role::step_all(learner, &mut NothingToPersist, event).unwrap();
+        let released = role::step(learner, &mut NothingToPersist, event).unwrap();
         mail.extend(released.messages.into_iter().map(|(to, message)| (id, to, message)));
-        if let Some(why) = released.halt {
+        if let Some(why) = released.halt.map(|halt| halt.fact) {
             self.drivers.remove(&id);
             self.halted.insert(id, why);
         }

@@ -165,7 +165,7 @@ fn a8_clients_without_a_user_count_by_their_address_and_gateways_by_their_connec
         clients
             .into_iter()
             .zip(callers)
-            .for_each(|(client, caller)| driver.learner.on_caller(client, caller));
+            .for_each(|(client, caller)| driver.learner.admission.on_connect(client, caller));
         let sent = driver.run(|learner, effects| {
             for (id, client) in [0, 0, 0, 1].into_iter().enumerate() {
                 learner.on_message(clients[client].into(), list(id as u64), effects).unwrap();
@@ -364,7 +364,7 @@ fn a_busy_learner_takes_short_steps_and_reports_the_queries_that_only_wait_for_t
         let client = |id| ClientId(7 + id % callers);
         let first = driver.run(|learner, effects| {
             for id in 0..callers {
-                learner.on_caller(client(id), CallerId::Address(id.into()));
+                learner.admission.on_connect(client(id), CallerId::Address(id.into()));
             }
             for id in 0..40 {
                 learner.on_message(client(id).into(), list(id), effects).unwrap();

@@ -126,8 +126,7 @@ fn controls(driver: &mut Driver, batch: impl FnOnce(&mut Learner, &mut Out)) -> 
     let mut effects = Out::default();
     batch(&mut driver.learner, &mut effects);
     driver.learner.end_of_batch(&mut effects);
-    let (_, control) = effects.release_all(&mut NothingToPersist).unwrap();
-    let sent = control.into_iter().flat_map(|control| control.messages);
+    let sent = effects.release(&mut NothingToPersist).unwrap().controls.into_iter();
     sent.filter(|(to, _)| *to == LearnerId(2).into()).map(|(_, control)| control).collect()
 }
 
@@ -198,7 +197,10 @@ fn d24_a_pause_that_slow_disks_explain_stops_the_count_and_a_longer_one_restarts
         (0..ticks).for_each(|_| drop(driver.fire(Timer::Lapse)));
 
         let syncs = RoundTrips { quorum_ms: 1_000, farthest_ms: 1_000 };
-        driver.learner.on_times(Timeouts::on_disks(250, RoundTrips::default(), syncs));
+        driver.learner.on_event(
+            Event::Timeouts(Timeouts::on_disks(250, RoundTrips::default(), syncs)),
+            &mut Effects::default(),
+        );
         driver.link(ProposerId(2), true);
         assert_eq!(ticks_left(driver), Some(left), "D24: after a pause of {ticks} ticks");
     }

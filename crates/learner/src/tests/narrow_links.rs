@@ -17,7 +17,7 @@ fn fetches(sent: Sent) -> Vec<(NodeId, Fetch)> {
 }
 
 fn progress(driver: &mut Driver, peer: NodeId, is_under_way: bool) {
-    driver.run(|learner, effects| learner.on_transfer(peer, is_under_way, effects));
+    driver.run(|learner, effects| learner.on_event(Event::Transfer { peer, is_under_way }, effects));
 }
 
 /// A learner that lacks 200 slots, and its first Fetch.

@@ -395,7 +395,10 @@ fn m8_a_reconfiguration_restarts_a_round_and_it_asks_the_next_roster_too() {
 #[test]
 fn s10_where_round_trips_are_long_each_read_has_a_round_of_its_own_at_once() {
     let (mut driver, _) = with_old();
-    driver.learner.on_times(Timeouts::new(250, RoundTrips { quorum_ms: 100, farthest_ms: 100 }));
+    driver.learner.on_event(
+        Event::Timeouts(Timeouts::new(250, RoundTrips { quorum_ms: 100, farthest_ms: 100 })),
+        &mut Effects::default(),
+    );
     let asked = [1, 2].map(|read| rounds(&driver.receive(C7, reads(&[read]))));
     assert_eq!(asked, [1, 2].map(|round| to_acceptors(&[1, 2, 3, 4, 5], INCARNATION + round)));
     // The first round's answers are late. The second round's answers end only the second read.

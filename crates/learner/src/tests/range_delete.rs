@@ -127,8 +127,8 @@ fn i14_while_memory_is_scarce_slots_are_applied_one_by_one() {
     let slots = vec![batch(&[Command::Open { nonce: 1 }, put(SESSION, 1, b"k", &[0; 30_000])]); 30];
     let (mut message, mut ticks) = (Some(chosen(5, 2, 30, 1, &slots)), 0);
     while learner.machine().applied() < Slot(30) {
-        let Ok((released, _control)) =
-            role::step_all(&mut learner, &mut NothingToPersist, |learner, effects| match message.take() {
+        let Ok(released) =
+            role::step(&mut learner, &mut NothingToPersist, |learner, effects| match message.take() {
                 Some(message) => learner.on_message(ProposerId(2).into(), message, effects).unwrap(),
                 None => learner.on_timer(Timer::Removed, effects),
             });

@@ -79,7 +79,7 @@ fn step(learner: &mut Learner<ColdStorage>, messages: Vec<(NodeId, ToLearner)>) 
         learner.on_message(from, message, &mut effects).unwrap();
     }
     learner.end_of_batch(&mut effects);
-    effects.release_all(&mut NothingToPersist).unwrap().0.messages
+    effects.release(&mut NothingToPersist).unwrap().messages
 }
 
 /// One message for each letter of `keys`, with one slot that puts this key.
@@ -145,8 +145,8 @@ fn a8_gets_are_read_ahead_for_each_tenant_that_has_its_turn_up_to_a_limit() {
     MAX_KEYS.set(512);
     for (used_bytes, expected) in [(0, 128 + 1), (1 << 30, 1)] {
         let mut learner = cold_learner(1 << 20);
-        learner.on_caller(C7, CallerId::Address(7));
-        learner.on_caller(C8, CallerId::Address(8));
+        learner.admission.on_connect(C7, CallerId::Address(7));
+        learner.admission.on_connect(C8, CallerId::Address(8));
         let many = "x".repeat(100);
         let replies = begin_gets(&mut learner, &[(C7, &many), (C7, &many), (C8, "y")]);
 

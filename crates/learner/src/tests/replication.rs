@@ -138,11 +138,13 @@ fn a_gap_is_fetched_after_a_while_and_chunk_by_chunk() {
 #[test]
 fn i15_a_timeout_from_an_inflated_round_trip_ends_with_that() {
     let (mut driver, usual) = (Driver::new(), Timeouts::default());
-    driver.run(|learner, _| learner.on_times(Timeouts { catch_up_ms: 2_000, ..usual }));
+    driver.run(|learner, _| {
+        learner.on_event(Event::Timeouts(Timeouts { catch_up_ms: 2_000, ..usual }), &mut Effects::default())
+    });
     driver.choose(20, &[filler(20)]);
     assert!(fetch_sent(&driver.fire(Timer::CatchUp)).is_some());
     assert_eq!(driver.timers[&Timer::CatchUp], Delay::exactly(8_000));
-    driver.run(|learner, _| learner.on_times(usual));
+    driver.run(|learner, _| learner.on_event(Event::Timeouts(usual), &mut Effects::default()));
     assert_eq!(driver.timers[&Timer::CatchUp], Delay::exactly(usual.catch_up_ms));
 }
 

@@ -156,7 +156,7 @@ fn many_replies_are_split_to_fit_frames() {
     (0..70_000).for_each(|sequence| outbox.push_reply(C7, reply(s, sequence, 2, put_at(1))));
     let mut effects = Effects::default();
     outbox.flush(&mut effects);
-    let sent = effects.release_all(&mut NothingToPersist).unwrap().0.messages;
+    let sent = effects.release(&mut NothingToPersist).unwrap().messages;
     let (mut frame, mut sequence) = (Vec::new(), 0);
     for (_, message) in &sent {
         frame.clear();

@@ -391,15 +391,19 @@ fn a_joining_learner_redirects_clients() {
 #[test]
 fn on_a_narrow_link_two_chunks_are_in_flight_and_each_is_sent_once() {
     let ((mut source, _), (mut driver, _)) = (sender(2), behind_after(3, tune));
-    driver.learner.on_cluster_version(ClusterVersion::V3);
+    driver.learner.on_event(Event::ClusterVersion(ClusterVersion::V3), &mut Effects::default());
     let (_, first) = asked(&begin(&mut driver)).unwrap();
     let mut link = std::collections::VecDeque::from([answer(&mut source, &first).unwrap()]);
     let mut chunks = 0;
     while let Some(chunk) = link.pop_front() {
-        driver.run(|learner, effects| learner.on_transfer(LearnerId(2).into(), true, effects));
+        driver.run(|learner, effects| {
+            learner.on_event(Event::Transfer { peer: LearnerId(2).into(), is_under_way: true }, effects)
+        });
         for _ in 0..5 {
             assert_eq!(driver.fire(Timer::Transfer), []);
-            source.run(|learner, effects| learner.on_transfer(LearnerId(1).into(), true, effects));
+            source.run(|learner, effects| {
+                learner.on_event(Event::Transfer { peer: LearnerId(1).into(), is_under_way: true }, effects)
+            });
             if chunk.next.is_some() && link.back().is_none_or(|last| last.next.is_some()) {
                 source.fire(Timer::Give);
             }
@@ -423,7 +427,7 @@ fn on_a_narrow_link_two_chunks_are_in_flight_and_each_is_sent_once() {
 fn windows(tune: fn(&mut Tuning), lost: Option<usize>) -> Vec<usize> {
     let (mut source, _) = sender(2);
     let (mut driver, _) = behind_after(0, tune);
-    driver.learner.on_cluster_version(ClusterVersion::V3);
+    driver.learner.on_event(Event::ClusterVersion(ClusterVersion::V3), &mut Effects::default());
     driver.link(LearnerId(3), false);
     let mut sent = begin(&mut driver);
     let mut open = std::collections::VecDeque::new();

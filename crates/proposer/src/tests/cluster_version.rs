@@ -39,14 +39,16 @@ fn s7_lease_owners_are_cleared_only_if_no_learner_has_them() {
 /// Each step has a learner, the version that it allows, and the version of the next batch.
 fn play(known: Option<ClusterVersion>, used: BatchVersion, steps: &[(u16, BatchVersion, BatchVersion)]) {
     let (mut world, _) = proposer_of(Tuning { window_slots: 9, ..tuning() }, roster(3, 2)).leading_with(&[]);
-    known.into_iter().for_each(|version| world.proposer.on_cluster_version(version));
+    known
+        .into_iter()
+        .for_each(|version| world.proposer.on_event(Event::ClusterVersion(version), &mut Out::default()));
     let ToProposer::Subscribe(base) = subscribe(1) else { unreachable!() };
     for (time_us, &(learner, knows, rules)) in (1..).zip(steps) {
         world.message(
             LearnerId(learner).into(),
             ToProposer::Subscribe(Subscribe { rules: knows, used, ..base }),
         );
-        world.proposer.on_clock(&|| time_us);
+        world.proposer.on_event(Event::Clock(&|| time_us), &mut Out::default());
         let sent = world.message(C7, propose(time_us, 1));
         let [accept] = accepts_in_full(&sent, acceptor(1)).try_into().unwrap();
         assert_eq!(BatchHeader::parse(accept.entries[0].value.bytes()), Some(BatchHeader { time_us, rules }));

@@ -27,7 +27,7 @@ fn calls(world: &mut World, (client, actor): Caller, operation: Operation<&[u8]>
     }
     let commands =
         actor.into_iter().fold(batch.finish().0, |batch, actor| sign_batch(&batch, actor).unwrap());
-    world.proposer.on_caller(ClientId(client), CallerId::Address((client / 10).into()));
+    world.proposer.intake.fair_queue.on_caller(ClientId(client), CallerId::Address((client / 10).into()));
     world.message(ClientId(client).into(), ToProposer::Propose(Propose { tag: number, commands }))
 }
 

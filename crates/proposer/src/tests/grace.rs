@@ -38,7 +38,7 @@ fn s11_a_slot_stays_for_the_last_learner_which_is_asked_halfway_through_the_budg
         assert_eq!(choose(&mut world, ballot, slots), floor);
         assert_eq!(reported_space(world.message(L2, subscribe(6, 2))), Some(free_bytes));
         assert_eq!(reported_space(world.message(L1, subscribe(6, 5))), Some(u64::MAX));
-        assert_eq!(world.proposer.spare_disks().unwrap().learners, usize::from(floor == 3));
+        assert_eq!(world.proposer.report().spare_disks.unwrap().learners, usize::from(floor == 3));
     }
 }
 

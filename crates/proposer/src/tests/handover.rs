@@ -2,6 +2,7 @@
 
 use synod_protocol::transport::timeouts::RoundTrips;
 use synod_protocol::{Fitness, Location, MoveReply};
+use synod_protocol::{Pace, Placement};
 
 use super::*;
 use crate::election::pre_vote::Precedence;
@@ -30,14 +31,18 @@ fn fitness(priority: u32, delay_ms: u64) -> Fitness {
     fitness
 }
 
+fn terminate(proposer: &mut Proposer, effects: &mut Out) {
+    proposer.on_event(Event::Stop, effects);
+}
+
 impl World {
     fn run(&mut self, event: impl FnOnce(&mut Proposer, &mut Out)) -> Output {
         let mut effects = Out::default();
         event(&mut self.proposer, &mut effects);
         self.proposer.end_of_batch(&mut effects);
-        let Ok((released, control)) = effects.release_all(&mut NothingToPersist);
+        let Ok(released) = effects.release(&mut NothingToPersist);
         let mut output = Output(released.messages, Vec::new(), Vec::new());
-        for (to, control) in control.unwrap_or_default().messages {
+        for (to, control) in released.controls {
             match control {
                 Control::Relay(peer, note) if to == acceptor(1) => output.1.push((peer, note)),
                 Control::LeaderMoved(reply) => output.2.push(reply),
@@ -74,7 +79,7 @@ impl World {
     fn ticks_until_offer(&mut self, lag_ms: u64, candidate: impl Fn(u64) -> Fitness) -> Option<u64> {
         let ticks = (1..=1_000).find(|tick| {
             self.note(P2, HandoverNote::Candidate(candidate(*tick)));
-            self.proposer.on_pace(Pace::new(lag_ms, 0));
+            self.proposer.on_event(Event::Pace(Pace::new(lag_ms, 0)), &mut Out::default());
             !self.fire(Timer::Succession).1.is_empty()
         });
         self.note(P2, HandoverNote::Withdraw);
@@ -116,31 +121,31 @@ fn a_leader_that_stops_asks_the_best_candidate_first_and_serves_again_if_none_ta
     let (mut world, ballot) = leader();
     world.note(P2, HandoverNote::Candidate(fitness(0, 0)));
     world.note(P3, HandoverNote::Candidate(fitness(1, 0)));
-    assert_eq!(world.run(Proposer::on_stop).1, [(P3, HandoverNote::Offer(ballot))]);
+    assert_eq!(world.run(terminate).1, [(P3, HandoverNote::Offer(ballot))]);
     assert_eq!(world.fire(Timer::Handover).1, [(P2, HandoverNote::Offer(ballot))]);
     world.note(P2, HandoverNote::Ready(ballot));
-    assert!(world.proposer.delays_stop());
+    assert!(world.proposer.report().delays_stop);
     world.fire(Timer::Handover);
-    assert!(!world.proposer.delays_stop());
+    assert!(!world.proposer.report().delays_stop);
     assert_eq!(accepts(&world.message(C7, propose(1, 1)), acceptor(1)), [1]);
 }
 
 #[test]
 fn a_leader_that_stops_finds_a_successor_if_it_is_new_or_the_first_one_stops_too() {
     let (mut world, ballot) = leader();
-    assert_eq!(world.run(Proposer::on_stop).1, [(P2, HandoverNote::Offer(ballot))]);
+    assert_eq!(world.run(terminate).1, [(P2, HandoverNote::Offer(ballot))]);
     world.note(P2, HandoverNote::Ready(ballot));
     assert_eq!(world.note(P2, HandoverNote::Withdraw).1, [(P3, HandoverNote::Offer(ballot))]);
 
     let (mut world, ballot) = leader();
     world.request(Some(P2));
-    world.run(Proposer::on_stop);
+    world.run(terminate);
     assert_eq!(world.fire(Timer::Handover).1, [(P3, HandoverNote::Offer(ballot))]);
 
     let (mut world, _) = leader();
     (0..10).for_each(|_| drop(world.fire(Timer::Succession)));
-    world.run(Proposer::on_stop);
-    assert!(!world.proposer.delays_stop(), "the others have had time to report");
+    world.run(terminate);
+    assert!(!world.proposer.report().delays_stop, "the others have had time to report");
 }
 
 #[test]
@@ -149,7 +154,7 @@ fn only_a_proposer_with_the_links_of_the_leader_counts_for_the_loss_of_a_site() 
     half_connected.peers -= 1;
     world.note(P2, HandoverNote::Candidate(half_connected));
     world.note(P3, HandoverNote::Candidate(fitness(0, 0)));
-    let usable = world.proposer.usable_members().unwrap();
+    let usable = world.proposer.report().usable_members.unwrap();
     assert_eq!([P2, P3].map(|id| usable.contains(&id.into())), [false, true]);
 }
 
@@ -257,21 +262,22 @@ fn returns_to_a_higher_priority_delay_neither_an_operator_nor_a_slow_leader() {
     let (mut world, _) = leader();
     (0..3).for_each(|_| _ = world.ticks_until_offer(0, |_| fitness(1, 0)));
     assert!(world.ticks_until_offer(45, |_| fitness(0, 0)).is_some_and(|ticks| ticks < 30));
-    world.proposer.on_placement(&Placement::default());
+    world.proposer.on_event(Event::Placement(&Placement::default()), &mut Out::default());
     assert_eq!(world.ticks_until_offer(0, |_| fitness(1, 0)), Some(50));
 }
 
 #[test]
 fn a_leader_whose_priority_falls_waits_for_the_new_priorities_of_the_others() {
     let (mut world, _) = leader();
-    world
-        .proposer
-        .on_placement(&[(ProposerId(1).into(), Location::new(None, Some(1)))].into_iter().collect());
+    world.proposer.on_event(
+        Event::Placement(&[(ProposerId(1).into(), Location::new(None, Some(1)))].into_iter().collect()),
+        &mut Out::default(),
+    );
     for _ in 0..100 {
         world.note(P2, HandoverNote::Candidate(fitness(1, 0)));
         world.fire(Timer::Succession);
     }
-    world.proposer.on_placement(&Placement::default());
+    world.proposer.on_event(Event::Placement(&Placement::default()), &mut Out::default());
     assert_eq!(world.ticks_until_offer(0, |tick| fitness(u32::from(tick < 5), 0)), None);
 }
 
@@ -316,7 +322,8 @@ fn the_best_of_the_remaining_proposers_campaigns_first() {
     let precedence = |priorities: [u32; 3]| {
         let mut proposer = three_proposers().proposer;
         let location = |(id, priority)| (ProposerId(id).into(), Location::new(None, Some(priority)));
-        proposer.on_placement(&(1..).zip(priorities).map(location).collect());
+        proposer
+            .on_event(Event::Placement(&(1..).zip(priorities).map(location).collect()), &mut Out::default());
         proposer.handover.precedence(ProposerId(1), THEIRS, &proposer.rosters)
     };
     let expected = [Precedence::Equal, Precedence::First, Precedence::Equal, Precedence::Last];

@@ -138,7 +138,7 @@ fn a_leader_notices_soon_that_it_is_cut_off_though_others_seemed_far_away() {
         world.proposer.on_times(times);
         let mut effects = Out::default();
         world.proposer.on_timer(timer, &mut effects);
-        let Ok((released, _control)) = effects.release_all(&mut NothingToPersist);
+        let Ok(released) = effects.release(&mut NothingToPersist);
         released.timers.iter().find_map(|order| match order {
             TimerCommand::Set(Timer::Check, delay) => Some(*delay),
             _ => None,

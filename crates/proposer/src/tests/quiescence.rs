@@ -7,7 +7,7 @@ const RIVAL: Ballot = Ballot { round: 1, proposer: ProposerId(2), life: 1 };
 /// The delay to which an event sets the timer of the next probe.
 fn probe_delay(world: &mut World, event: impl FnOnce(&mut Proposer, &mut Out)) -> Option<u64> {
     // Control messages are left out: they don't move a probe.
-    let Ok((released, _control)) = role::step_all(&mut world.proposer, &mut NothingToPersist, event);
+    let Ok(released) = role::step(&mut world.proposer, &mut NothingToPersist, event);
     let delay =
         |order| if let TimerCommand::Set(Timer::Probe, delay) = order { Some(delay.least_ms) } else { None };
     Vec::from_iter(released.timers.into_iter().filter_map(delay)).pop()
@@ -22,7 +22,10 @@ fn standby(leader: Ballot, allowing: u16) -> World {
     let mut world = proposer_with(tuning(), 3);
     probe(&mut world);
     for id in 1..=3 {
-        world.proposer.allow_quiescence(acceptor(id), id <= allowing);
+        world.proposer.on_event(
+            Event::Quiescence { peer: acceptor(id), is_allowed: id <= allowing },
+            &mut Out::default(),
+        );
         world.message(acceptor(id), reply(1, leader, false));
     }
     world
@@ -54,7 +57,7 @@ fn any_trouble_brings_the_next_probe_forward() {
 #[test]
 fn a_heartbeat_brings_a_quiescent_learner_the_rosters_that_it_lacks() {
     let (mut world, _) = World::leading();
-    world.proposer.allow_quiescence(L1, true);
+    world.proposer.on_event(Event::Quiescence { peer: L1, is_allowed: true }, &mut Out::default());
     let ToProposer::Subscribe(current) = subscribe(9) else { unreachable!() };
     for (known, is_sent) in [((0, Ballot::NONE), true), (current.known, false)] {
         world.message(L1, ToProposer::Subscribe(Subscribe { known, ..current }));

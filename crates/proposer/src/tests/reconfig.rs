@@ -193,12 +193,12 @@ fn m10_nobody_waits_for_ever_for_an_acceptor_that_does_not_record_its_removal() 
             world.message(acceptor(id), knows(ballot, 1, number, Ballot::NONE));
         }
         assert!(
-            world.proposer.others().is_some_and(|previous| previous.contains(AcceptorId(3))),
+            world.proposer.extra_roster().is_some_and(|previous| previous.contains(AcceptorId(3))),
             "a3 must be notified"
         );
         world.timer(Timer::Check);
     }
-    assert_eq!(world.proposer.others(), None);
+    assert_eq!(world.proposer.extra_roster(), None);
 }
 
 #[test]
@@ -382,14 +382,14 @@ fn m5_a_candidate_stays_connected_to_the_next_roster() {
     let base = Rosters { heir: Some((voted, Arc::clone(&next))), ..Rosters::formed(roster(3, 1)) };
     world.proposer.on_rosters(&base, &mut Out::default());
     world.proposer.campaign(Rerun::NONE, &mut Out::default());
-    assert_eq!((world.proposer.rosters().heir.as_ref(), world.proposer.others()), (None, Some(&next)));
+    assert_eq!((world.proposer.rosters().heir.as_ref(), world.proposer.extra_roster()), (None, Some(&next)));
 }
 
 #[test]
 fn a_leader_that_steps_down_keeps_dialing_the_next_roster_until_it_is_not_needed() {
     let (mut world, ballot) = inheriting();
     world.proposer.step_down(&mut Out::default());
-    let is_dialed = |proposer: &Proposer| proposer.others().is_some_and(|next| next.contains(A4));
+    let is_dialed = |proposer: &Proposer| proposer.extra_roster().is_some_and(|next| next.contains(A4));
     let rival = Ballot { round: ballot.round + 1, proposer: ProposerId(2), life: 1 };
     let same_members = Roster { number: 2, ..roster(3, 1) };
     let other_vote =
@@ -508,7 +508,7 @@ fn a_change_that_nobody_requests_ends_as_soon_at_a_long_election_timeout() {
 
     let half_seconds = (1..=6).find(|_| {
         world.timer(Timer::Check);
-        world.proposer.others().is_none()
+        world.proposer.extra_roster().is_none()
     });
     assert_eq!(half_seconds, Some(3));
     assert!(world.proposer.leadership().is_some(), "its quorum has the whole timeout to reply");

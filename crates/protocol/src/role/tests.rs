@@ -48,7 +48,7 @@ fn effects() -> Effects<u32, u8> {
 #[test]
 fn s2_messages_leave_only_after_the_records_are_durable() {
     let mut disk = Disk { synced: Vec::new(), broken: false };
-    let (released, _control) = effects().release_all(&mut disk).unwrap();
+    let released = effects().release(&mut disk).unwrap();
     assert_eq!(
         (disk.synced.as_slice(), released.messages.len(), released.timers.len()),
         ([7].as_slice(), 1, 1)
@@ -58,7 +58,7 @@ fn s2_messages_leave_only_after_the_records_are_durable() {
 #[test]
 fn s3_nothing_leaves_when_the_disk_fails() {
     let mut disk = Disk { synced: Vec::new(), broken: true };
-    assert_eq!(effects().release_all(&mut disk), Err("sync failed"));
+    assert_eq!(effects().release(&mut disk), Err("sync failed"));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn s2_holes_are_filled_with_what_was_there_before_the_records_of_the_batch() {
     let mut effects = effects();
     let values = vec![Value::hole(2), Value::NOOP, Value::hole(2)];
     effects.send_filled(ProposerId(1), fetched(values), vec![(0, Slot(5)), (2, Slot(7))]);
-    let (released, _control) = effects.release_all(&mut disk).unwrap();
+    let released = effects.release(&mut disk).unwrap();
     let filled = |slot: u8| Value::new(vec![slot, 0].into());
     let expected = fetched(vec![filled(5), Value::NOOP, filled(7)]);
     assert_eq!(released.messages[1].1, Message::Proposer(expected));
@@ -79,7 +79,7 @@ fn i12_nothing_leaves_when_a_value_cannot_be_loaded() {
     let mut disk = Disk { synced: Vec::new(), broken: true };
     let mut effects = Effects::<u32, u8>::default();
     effects.send_filled(ProposerId(1), fetched(vec![Value::hole(2)]), vec![(0, Slot(5))]);
-    assert_eq!(effects.release_all(&mut disk), Err("damaged"));
+    assert_eq!(effects.release(&mut disk), Err("damaged"));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn i12_a_loaded_value_of_another_length_ends_the_process() {
     let mut disk = Disk { synced: Vec::new(), broken: false };
     let mut effects = Effects::<u32, u8>::default();
     effects.send_filled(ProposerId(1), fetched(vec![Value::hole(3)]), vec![(0, Slot(5))]);
-    drop(effects.release_all(&mut disk));
+    drop(effects.release(&mut disk));
 }
 
 #[test]
@@ -98,6 +98,6 @@ fn s3_a_transient_read_error_loses_only_its_own_message() {
         let fills = slots.map(Slot).into_iter().enumerate().collect();
         effects.send_filled(ProposerId(slots[1] as u16), fetched(vec![Value::hole(2); 2]), fills);
     }
-    let sent: Vec<_> = effects.release_all(&mut disk).unwrap().0.messages.iter().map(|(to, _)| *to).collect();
+    let sent: Vec<_> = effects.release(&mut disk).unwrap().messages.iter().map(|(to, _)| *to).collect();
     assert_eq!((sent, disk.synced), (vec![ProposerId(1).into(), ProposerId(6).into()], vec![7]));
 }

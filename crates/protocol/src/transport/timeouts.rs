@@ -3,7 +3,7 @@
 //!
 //! Roles have no clock. A daemon measures round trips ([`super::keepalive`]), receives the
 //! acceptors' reports of slow syncs, and passes the resulting [`Timeouts`] to its role
-//! ([`crate::role::Role::on_times`]). Safety doesn't depend on any timeout.
+//! ([`crate::role::Event::Timeouts`]). Safety doesn't depend on any timeout.
 //!
 //! - Two timeouts determine when a silent leader counts as dead: the election timeout, and the time
 //!   after which a leader without a quorum steps down. Both follow the `election_timeout_ms`

@@ -10,7 +10,7 @@ use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::{
     Accept, Message, Promise, Propose, StreamMode, Subscribe, ToAcceptor, ToProposer,
 };
-use synod_protocol::role::{NothingToPersist, Role, step_all};
+use synod_protocol::role::{NothingToPersist, Role, step};
 use synod_protocol::value::Entry;
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, DiskId, LearnerId, NodeId, ProposerId, Slot, Value, message,
@@ -69,7 +69,7 @@ impl Acceptor {
             _ => ToAcceptor::Prepare { ballot: asked, after: Slot::ZERO },
         };
         // The judge's lines are those of plain Paxos, so control messages and timers are left out.
-        let Ok((released, _control)) = step_all(&mut self.role, &mut self.disk, |role, effects| {
+        let Ok(released) = step(&mut self.role, &mut self.disk, |role, effects| {
             role.on_message(asked.proposer.into(), message, effects).expect("the ballot is its sender's");
         });
         let (ballot, (_, answer)) = (asked.round, released.messages.into_iter().next()?);
@@ -156,7 +156,7 @@ impl Proposer {
         happens: impl FnOnce(&mut synod_proposer::Proposer, &mut synod_process::Batch<synod_proposer::Proposer>),
     ) -> bool {
         // Control messages are left out: this proposer hands over to nobody.
-        let Ok((released, _control)) = step_all(&mut self.role, &mut NothingToPersist, happens);
+        let Ok(released) = step(&mut self.role, &mut NothingToPersist, happens);
         // It asks all acceptors the same.
         for (_, message) in released.messages.iter().filter(|(to, _)| *to == AcceptorId(1).into()) {
             match message {

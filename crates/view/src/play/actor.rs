@@ -11,7 +11,7 @@ use synod_learner::Learner;
 use synod_process::{Batch, Timers};
 use synod_proposer::Proposer;
 use synod_protocol::message::{Message, ProposerStatus, Status, ToClient, ToLearner, ToProposer};
-use synod_protocol::role::{NothingToPersist, Persist, Role, TimerCommand, step_all};
+use synod_protocol::role::{Event, NothingToPersist, Persist, Role, TimerCommand, step};
 use synod_protocol::{AcceptorId, ClientId, ClusterId, NodeId, Rosters, Slot, Value};
 
 use super::two_phase::{Coordinator, Participant};
@@ -63,7 +63,7 @@ impl<R: Role<Timer: 'static>, P: Persist<R::Record, Error = Infallible>> Running
         let mut running = Running { role, disk, timers: Timers::default(), ignored_timers, clock_ms: 0 };
         let sent = running.step(|role, effects| {
             role.on_start(effects);
-            role.on_cluster(cluster, effects);
+            role.on_event(Event::Cluster(cluster), effects);
         });
         (running, sent)
     }
@@ -71,7 +71,7 @@ impl<R: Role<Timer: 'static>, P: Persist<R::Record, Error = Infallible>> Running
     /// Runs one step of the role. Its records are persisted before its messages are released.
     fn step(&mut self, happens: impl FnOnce(&mut R, &mut Batch<R>)) -> Sent {
         // Control messages are left out. They serve handovers and leases, which no lesson is about.
-        let Ok((released, _control)) = step_all(&mut self.role, &mut self.disk, happens);
+        let Ok(released) = step(&mut self.role, &mut self.disk, happens);
         for order in released.timers {
             if matches!(order, TimerCommand::Set(timer, _) if self.ignored_timers.contains(&timer)) {
                 continue;

@@ -187,7 +187,7 @@ impl Role for Coordinator {
 
     fn end_of_batch(&mut self, _effects: &mut Out) {}
 
-    fn standing(&self) -> NodeIdentity {
+    fn identity(&self) -> NodeIdentity {
         NodeIdentity::default()
     }
 
@@ -298,7 +298,7 @@ impl Role for Participant {
 
     fn end_of_batch(&mut self, _effects: &mut Out) {}
 
-    fn standing(&self) -> NodeIdentity {
+    fn identity(&self) -> NodeIdentity {
         NodeIdentity::default()
     }
 

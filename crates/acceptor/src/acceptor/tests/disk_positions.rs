@@ -61,14 +61,18 @@ fn s12_a_rolled_back_disk_stops_and_says_what_to_do() {
             panic!("no vote")
         };
         let records = world.durable.len() as u64;
-        assert_eq!(world.acceptor.standing().position, records);
+        assert_eq!(world.acceptor.identity().position, records);
         assert_eq!(
             reported.disk,
             DiskPosition { id: DiskId(11), position: records / POSITION_STEP * POSITION_STEP }
         );
     }
-    let mut report =
-        |round, position| world.batch([(P1, reached(round, positions(&[(11, position), (22, 100)])))]).halt;
+    let mut report = |round, position| {
+        world
+            .batch([(P1, reached(round, positions(&[(11, position), (22, 100)])))])
+            .halt
+            .map(|halt| halt.fact)
+    };
     assert_eq!(report(1, POSITION_STEP), None, "it is further on");
     for round in [1, 9] {
         let why = report(round, 2 * POSITION_STEP).expect("a rollback counts at any ballot");

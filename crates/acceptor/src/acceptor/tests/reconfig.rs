@@ -92,7 +92,7 @@ fn m1_an_empty_disk_joins_as_a_member_of_no_roster() {
     assert_eq!(world.form(join(cluster)), None, "repeated");
     assert!(world.form(join(synod_protocol::ClusterId(9))).is_some(), "another cluster");
     world.restart();
-    assert_eq!(world.acceptor.standing().disk, Some(DISK));
+    assert_eq!(world.acceptor.identity().disk, Some(DISK));
     assert_eq!(promise(world.one(P1, prepare(3, 1, 0))).votes, []);
     assert_eq!(accepted(world.one(P1, accept(3, 1, 0, &[(1, "a")]))).1, "[1]");
     assert!(World::open().form(join(cluster)).is_none(), "it is open there already");
@@ -106,12 +106,12 @@ fn m10_a_removed_disk_ends_itself_and_one_that_is_to_join_does_not() {
     let mut world = World::open();
     assert_eq!(world.batch([(P1, in_force(next_roster(2)))]).halt, None, "a member of both");
     let without = roster(3, &[(3, 33), (4, 44)]);
-    let why = world.batch([(P1, in_force(without.clone()))]).halt.expect("it was removed");
+    let why = world.batch([(P1, in_force(without.clone()))]).halt.expect("it was removed").fact;
     assert!(why.contains("M10") && why.contains("may be deleted"), "{why}");
     world.restart();
     let mut effects = Effects::default();
     world.acceptor.on_start(&mut effects);
-    let Ok((released, _control)) = effects.release_all(&mut Memory(&mut Vec::new()));
+    let Ok(released) = effects.release(&mut Memory(&mut Vec::new()));
     assert!(released.halt.is_some(), "started again");
     // Its disk was replaced by another one under the same name.
     let mut world = World::open();
@@ -121,7 +121,7 @@ fn m10_a_removed_disk_ends_itself_and_one_that_is_to_join_does_not() {
     joins.form(FormStep::Join { disk: DISK, cluster, rosters: rosters.into() });
     let mut effects = Effects::default();
     joins.acceptor.on_start(&mut effects);
-    let Ok((released, _control)) = effects.release_all(&mut Memory(&mut Vec::new()));
+    let Ok(released) = effects.release(&mut Memory(&mut Vec::new()));
     assert_eq!(released.halt, None, "it waits to become a member");
     // Another reconfiguration comes first, then its own, then its removal.
     for (number, disk, ends) in [(4, 12, false), (5, 44, false), (6, 13, true)] {

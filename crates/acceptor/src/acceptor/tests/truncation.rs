@@ -73,7 +73,7 @@ fn s2_a_floor_is_durable_before_it_is_reported() {
     let mut effects = Effects::default();
     world.acceptor.on_message(P1, accept_with_floor(1, 1, 3, 4, &[]), &mut effects).unwrap();
     world.acceptor.end_of_batch(&mut effects);
-    let (released, _control) = effects.release_all(&mut Memory(&mut world.durable)).unwrap();
+    let released = effects.release(&mut Memory(&mut world.durable)).unwrap();
     assert_eq!(released.messages.len(), 1);
     assert!(world.durable.contains(&Record::Truncated { floor: Slot(4) }));
 }

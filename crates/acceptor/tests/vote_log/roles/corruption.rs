@@ -68,7 +68,7 @@ fn s4_a_corrupt_vote_that_may_not_be_chosen_stops_the_acceptor_permanently() {
         .role
         .on_message(P1, ToAcceptor::Prepare { ballot: ballot(2), after: Slot(0) }, &mut effects)
         .unwrap();
-    assert!(effects.release_all(&mut asked.vote_log).is_err());
+    assert!(effects.release(&mut asked.vote_log).is_err());
 }
 
 #[test]

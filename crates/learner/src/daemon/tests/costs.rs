@@ -108,7 +108,7 @@ fn receive<S: Storage>(learner: &mut Learner<S>, from: impl Into<NodeId>, messag
     let mut effects = Out::default();
     learner.on_message(from.into(), message, &mut effects).unwrap();
     learner.end_of_batch(&mut effects);
-    effects.release_all(&mut NothingToPersist).unwrap().0.messages
+    effects.release(&mut NothingToPersist).unwrap().messages
 }
 
 fn apply<S: Storage>(learner: &mut Learner<S>, txn: Txn) {

@@ -10,8 +10,8 @@ impl World {
     }
 
     fn controls(&mut self, event: impl FnOnce(&mut Proposer, &mut Out)) -> Vec<(NodeId, Control)> {
-        let Ok((_, control)) = role::step_all(&mut self.proposer, &mut NothingToPersist, event);
-        control.unwrap_or_default().messages
+        let Ok(released) = role::step(&mut self.proposer, &mut NothingToPersist, event);
+        released.controls
     }
 
     /// After how many ticks it offers the lead, if p2 has this handicap and priority.
@@ -40,7 +40,7 @@ fn i26_a_leader_gives_way_to_a_lesser_handicap_and_never_to_a_greater() {
         let mut world = leader_with(Handicap::None);
         assert_eq!(world.ticks_until_offer_to(handicap, 1), None);
         assert_eq!(world.request(Some(P2)).2, [MoveReply::NoSuccessor]);
-        assert!(!world.run(Proposer::on_stop).1.is_empty(), "a leader that stops takes any successor");
+        assert!(!world.run(terminate).1.is_empty(), "a leader that stops takes any successor");
     }
 }
 
