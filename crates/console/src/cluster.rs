@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use synod_protocol::cluster::{ClusterError, Override, Protection, Settings, is_loopback, port_of};
+use synod_protocol::cluster::{ClusterError, Override, Protection, is_loopback, port_of};
 use synod_protocol::{Cluster, NodeId};
 
 /// The risk of `--insecure`.
@@ -123,18 +123,8 @@ impl ClusterFlags {
 
     /// Reads the file. `overrides` win over its `[tuning]`.
     pub fn load(&self, overrides: &[Override]) -> Result<Cluster, ClusterFileError> {
-        self.load_with_settings(overrides).map(|(cluster, _)| cluster)
-    }
-
-    /// Like [`ClusterFlags::load`], and returns the file's `[settings]` too.
-    pub fn load_with_settings(
-        &self,
-        overrides: &[Override],
-    ) -> Result<(Cluster, Settings), ClusterFileError> {
         let path = self.cluster.as_deref().ok_or(ClusterFileError::Unnamed)?;
-        let (mut cluster, text) = read(path, overrides)?;
-        let settings = Settings::parse_with(&text, overrides)
-            .map_err(|error| ClusterFileError::Wrong { path: path.into(), error })?;
+        let (mut cluster, _) = read(path, overrides)?;
         if let Some(directory) = &self.tls {
             cluster.protection = Protection::Tls(directory.clone());
         }
@@ -149,7 +139,7 @@ impl ClusterFlags {
         {
             return Err(ClusterFileError::OtherHost { path: path.into(), node, address: address.into() });
         }
-        Ok((cluster, settings))
+        Ok(cluster)
     }
 }
 

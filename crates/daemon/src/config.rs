@@ -51,19 +51,13 @@ pub struct Arguments {
     /// Stop when standard input closes, so that this process doesn't outlive its supervisor
     #[arg(long)]
     pub lifeline: bool,
-}
-
-// More flags that every daemon takes. `Arguments` can't grow, because programs may list its fields,
-// so `main` adds these to the command line. A doc comment here would replace the head of --help.
-#[derive(Clone, Debug, Default, clap::Args)]
-pub(crate) struct ExtraArguments {
     /// Additional host names that local requests for /metrics may use, for example through a
     /// proxy; * allows all
     #[arg(long, env = "SYNOD_HOST_WHITELIST", value_name = "NAMES", value_delimiter = ',')]
-    pub(crate) host_whitelist: Vec<String>,
+    pub host_whitelist: Vec<String>,
     /// Validate the flags, the cluster file and the certificates, and exit
     #[arg(long)]
-    pub(crate) check_config: bool,
+    pub check_config: bool,
 }
 
 /// The format of log lines.
@@ -195,20 +189,10 @@ impl Arguments {
         known: &BTreeSet<String>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Loaded, ConfigError> {
-        self.load_with_settings(kind, known, environment).map(|(loaded, _)| loaded)
-    }
-
-    /// Like [`Arguments::load`], and returns the file's `[settings]` too.
-    pub(crate) fn load_with_settings(
-        &self,
-        kind: RoleKind,
-        known: &BTreeSet<String>,
-        environment: impl IntoIterator<Item = (OsString, OsString)>,
-    ) -> Result<(Loaded, Settings), ConfigError> {
         let (overrides, unknown) = tuning_overrides(&self.set, known, environment)?;
-        let (cluster, settings) = self.cluster.load_with_settings(&overrides)?;
+        let cluster = self.cluster.load(&overrides)?;
         let (node, listen) = self.check_role(kind, &cluster)?;
-        Ok((Loaded { cluster, node, listen, unknown }, settings))
+        Ok(Loaded { cluster, node, listen, unknown })
     }
 
     /// Lets the running daemon repeat the checks of [`Arguments::load`], until the result is

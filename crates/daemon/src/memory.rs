@@ -34,6 +34,7 @@ pub fn memory_gauge(settings: &Settings) -> MemoryGauge {
 
 /// Shrinks the caches and buffers whose sizes aren't configured explicitly, if this process has
 /// little memory.
-pub fn fit_to_memory(cluster: &mut Cluster, settings: &Settings) {
-    settings.fit_tuning(&mut cluster.tuning, memory_gauge(settings).usage().limit_bytes);
+pub fn fit_to_memory(cluster: &mut Cluster) {
+    let limit_bytes = memory_gauge(&cluster.settings).usage().limit_bytes;
+    cluster.settings.fit_tuning(&mut cluster.tuning, limit_bytes);
 }

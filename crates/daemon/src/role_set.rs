@@ -13,7 +13,6 @@ use std::{fmt, io, thread};
 use futures::future::join_all;
 use synod_link::{Listener as Port, LocalPort, Scope, host};
 use synod_protocol::advice::Deployment;
-use synod_protocol::cluster::Settings;
 use synod_protocol::transport::handshake::Hello;
 use synod_protocol::{Cluster, Halt, HaltCause, Introduction, NodeId};
 use tokio::sync::{Mutex, Notify, broadcast, mpsc};
@@ -78,7 +77,6 @@ struct RoleHandle {
 pub struct RoleSet {
     cluster: Cluster,
     scope: Scope,
-    settings: Settings,
     handles: BTreeMap<NodeId, RoleHandle>,
     reception: Arc<Reception>,
     report_failure: mpsc::UnboundedSender<(NodeId, Halt)>,
@@ -99,13 +97,7 @@ impl RoleSet {
     /// Starts accepting connections at `ports`, without starting any role. `hosts` are the names
     /// from `--host-whitelist`. If any role stores data, `scope` must contain the server's
     /// `Affiliation`: the shared record of which cluster the server belongs to.
-    pub fn new(
-        mut cluster: Cluster,
-        scope: Scope,
-        settings: Settings,
-        ports: Vec<RolePort>,
-        hosts: &[String],
-    ) -> RoleSet {
+    pub fn new(mut cluster: Cluster, scope: Scope, ports: Vec<RolePort>, hosts: &[String]) -> RoleSet {
         let mut handles = BTreeMap::new();
         let mut local_ports = Vec::new();
         for RolePort { port, roles } in &ports {
@@ -145,7 +137,6 @@ impl RoleSet {
             acceptor_directory: OnceLock::new(),
             cluster,
             scope,
-            settings,
             handles,
             reception,
             report_failure,
@@ -201,7 +192,7 @@ impl RoleSet {
             }
         }
 
-        let mut setup = Setup::embedded(node, cluster, self.settings.clone(), address.to_string());
+        let mut setup = Setup::embedded(node, cluster, address.to_string());
         setup.server = self.scope.affiliation().cloned();
         setup.scrubs = scrubs.clone();
         let listener = Listener::of_server(*address, inbox.clone());

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use clap::{Args, FromArgMatches, Parser};
+use clap::Parser;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use synod_console::cluster::INSECURE;
@@ -15,14 +15,14 @@ use synod_journal::io_errors::{ClassifiedError, ErrorClass};
 use synod_link::Affiliation;
 use synod_process::Maintenance;
 use synod_protocol::advice::LIKE_ETCD;
-use synod_protocol::cluster::{Protection, Settings};
+use synod_protocol::cluster::Protection;
 use synod_protocol::role::Role;
 use synod_protocol::trace::summary::Summarize;
 use synod_protocol::wire::Payload;
 use synod_protocol::{Cluster, ClusterVersion, Halt, HaltCause, NodeId};
 use tracing::{error, info, warn};
 
-use crate::config::{Arguments, ExtraArguments, Loaded, LogFormat, RoleKind};
+use crate::config::{Arguments, Loaded, LogFormat, RoleKind};
 use crate::data_dir::open::open_data_dir;
 use crate::data_dir::tmpfs::refuse_tmpfs;
 use crate::data_dir::{DataDir, corrupt_small_files};
@@ -47,14 +47,12 @@ pub struct Setup {
     pub id: u16,
     /// The cluster file, with the tuning that flags and environment set.
     pub cluster: Cluster,
-    /// The table `[settings]` of the cluster file.
-    pub settings: Settings,
     /// Where it listens: host and port.
     pub listen: String,
     /// Whether it stops when standard input closes.
     pub lifeline: bool,
-    /// The flags that [`Arguments`] doesn't have.
-    pub(crate) extra: ExtraArguments,
+    /// Additional host names that local requests for metrics may use.
+    pub(crate) host_whitelist: Vec<String>,
     /// The directory of its data, if it has any.
     pub(crate) data: Option<DataDir>,
     /// The cluster version that its data shows.
@@ -79,15 +77,14 @@ pub fn main<C: Parser>(
 ) -> ExitCode {
     // Files that this process creates are readable for this user alone.
     umask(Mode::RWXG | Mode::RWXO);
-    let command = ExtraArguments::augment_args(C::command()).after_long_help(help::after(kind));
+    let command = C::command().after_long_help(help::after(kind));
     let known = command.get_arguments().filter_map(|argument| Some(argument.get_env()?.to_string_lossy()));
     // One environment may serve all processes of a host, also its clients.
     let of_others = ["SYNOD_DATA_DIR", "SYNOD_ENDPOINTS"].map(String::from);
     let known: BTreeSet<String> = known.map(Into::into).chain(of_others).collect();
     let matches = command.get_matches();
     let parsed = C::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let extra = ExtraArguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let code = match start(kind, &arguments(&parsed), extra, &known, |setup| body(&parsed, setup)) {
+    let code = match start(kind, &arguments(&parsed), &known, |setup| body(&parsed, setup)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // `start` has logged the others, under the node's name.
@@ -104,12 +101,10 @@ pub fn main<C: Parser>(
 fn start(
     kind: RoleKind,
     arguments: &Arguments,
-    extra: ExtraArguments,
     known: &BTreeSet<String>,
     body: impl FnOnce(Setup) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (Loaded { mut cluster, node, listen, unknown }, settings) =
-        arguments.load_with_settings(kind, known, std::env::vars_os())?;
+    let Loaded { mut cluster, node, listen, unknown } = arguments.load(kind, known, std::env::vars_os())?;
     if let Some(directory) = &arguments.directory {
         refuse_tmpfs(directory, directory)?;
     }
@@ -119,16 +114,19 @@ fn start(
     logging::start(node.to_string(), arguments.log_format, filter);
     let _named = logging::span(node).entered();
     fit_connections_to_fd_limit(&mut cluster, 1);
-    fit_to_memory(&mut cluster, &settings);
-    warn_of_settings(&cluster, &settings, &unknown);
-    if extra.check_config {
+    fit_to_memory(&mut cluster);
+    warn_of_settings(&cluster, &unknown);
+    if arguments.check_config {
         info!("the configuration is valid");
         return Ok(());
     }
 
-    synod_console::request_log::SlowLog::configure(&settings);
-    let setup =
-        Setup { lifeline: arguments.lifeline, extra, ..Setup::embedded(node, cluster, settings, listen) };
+    synod_console::request_log::SlowLog::configure(&cluster.settings);
+    let setup = Setup {
+        lifeline: arguments.lifeline,
+        host_whitelist: arguments.host_whitelist.clone(),
+        ..Setup::embedded(node, cluster, listen)
+    };
     let result = match LoadingPhase::begin(setup.endpoint()) {
         Ok(loading) => body(Setup { loading: Arc::new(Some(loading).into()), ..setup }),
         Err(error) => Err(Failure::fatal(format!("cannot start the tokio runtime: {error}"))),
@@ -155,7 +153,7 @@ pub fn begin_server(log: &str, format: LogFormat) -> Result<(), Failure> {
 }
 
 /// Logs the settings that are ignored, corrected or risky. `unknown` are names of variables.
-pub fn warn_of_settings(cluster: &Cluster, settings: &Settings, unknown: &[String]) {
+pub fn warn_of_settings(cluster: &Cluster, unknown: &[String]) {
     if !cluster.retired.is_empty() {
         let keys = cluster.retired.join(", ");
         warn!(
@@ -164,8 +162,8 @@ pub fn warn_of_settings(cluster: &Cluster, settings: &Settings, unknown: &[Strin
             "ignoring obsolete [tuning] keys: these timeouts now adapt to the network automatically"
         );
     }
-    if !settings.clamped_tuning.is_empty() {
-        let values = settings.clamped_tuning.join(", ");
+    if !cluster.settings.clamped_tuning.is_empty() {
+        let values = cluster.settings.clamped_tuning.join(", ");
         warn!(
             %values,
             hint = "put these values into the configuration",
@@ -190,7 +188,7 @@ pub fn warn_of_settings(cluster: &Cluster, settings: &Settings, unknown: &[Strin
 impl Setup {
     /// The configuration of a role inside another program, for [`Service::serve`].
     #[doc(hidden)]
-    pub fn embedded(node: NodeId, cluster: Cluster, settings: Settings, listen: String) -> Setup {
+    pub fn embedded(node: NodeId, cluster: Cluster, listen: String) -> Setup {
         let id = match node {
             NodeId::Acceptor(id) => id.0,
             NodeId::Proposer(id) => id.0,
@@ -202,10 +200,9 @@ impl Setup {
             node,
             id,
             cluster,
-            settings,
             listen,
             lifeline: false,
-            extra: ExtraArguments::default(),
+            host_whitelist: Vec::new(),
             data: None,
             version: None,
             recorded_version: None,
@@ -282,13 +279,14 @@ impl Setup {
         let endpoint = self.endpoint();
         let stored = role.stored_cluster();
         let start: Start = Box::new(move |listener| {
+            let settings = self.cluster.settings.clone();
             let mut event_loop = EventLoop::new(self.node, self.cluster, role, storage);
             if let Some(server) = self.server {
                 event_loop.tie_to_server(server);
             }
             event_loop.set_data_dir(self.data);
-            event_loop.enable_scrubs(&self.settings, self.scrubs);
-            event_loop.resume_placement(self.settings.placement);
+            event_loop.enable_scrubs(&settings, self.scrubs);
+            event_loop.resume_placement(settings.placement);
             event_loop.start_watchdog();
             event_loop.resume_cluster_version(self.version, self.recorded_version);
 
@@ -331,7 +329,7 @@ impl Setup {
     }
 
     pub(crate) fn endpoint(&self) -> Endpoint {
-        Endpoint::new(self.node, self.cluster.clone(), self.listen.clone(), &self.extra.host_whitelist)
+        Endpoint::new(self.node, self.cluster.clone(), self.listen.clone(), &self.host_whitelist)
     }
 
     fn announce(&self, address: SocketAddr) {

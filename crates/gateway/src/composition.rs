@@ -27,8 +27,6 @@ use crate::server::{ListenConfig, Server};
 pub struct ServerPlan {
     /// The cluster file.
     pub cluster: Cluster,
-    /// The `[settings]` table of the cluster file.
-    pub settings: Settings,
     /// The roles to run.
     pub roles: Vec<RolePlan>,
     /// The storage engine of the server's learner.
@@ -101,12 +99,13 @@ pub fn serve_found_roles(
 }
 
 fn with_ports(plan: ServerPlan) -> from_file::ServerPlan {
-    let ServerPlan { cluster, settings, roles, engine, gateway, gateway_settings, is_new_cluster } = plan;
+    let ServerPlan { cluster, roles, engine, gateway, gateway_settings, is_new_cluster } = plan;
     let host_whitelist = gateway_settings.host_whitelist.clone();
     let clients = gateway.map(|address| {
-        Box::new(OnePort { address, settings: gateway_settings, memory_bytes: settings.memory_bytes }) as _
+        Box::new(OnePort { address, settings: gateway_settings, memory_bytes: cluster.settings.memory_bytes })
+            as _
     });
-    from_file::ServerPlan { cluster, settings, roles, engine, clients, host_whitelist, is_new_cluster }
+    from_file::ServerPlan { cluster, roles, engine, clients, host_whitelist, is_new_cluster }
 }
 
 /// The single client port of a server. It has the TLS settings of the cluster file, unless its

@@ -121,15 +121,14 @@ impl Import {
     /// If etcd can't be read, or the formation fails.
     pub async fn form(
         cluster: &Cluster,
-        settings: &Settings,
         source: &EtcdClient,
         options: &ImportOptions,
         report: fn(&str),
     ) -> Result<()> {
-        if options.prefix.is_empty() && settings.initial_cluster_version >= ClusterVersion::V4 {
+        if options.prefix.is_empty() && cluster.settings.initial_cluster_version >= ClusterVersion::V4 {
             Import::check_source(source, &KeyRange::all()).await?;
             if options.without_authentication || access::reason_for_login(source, cluster).await?.is_none() {
-                FirstCopy::form(cluster, settings, report).await?;
+                FirstCopy::form(cluster, report).await?;
             }
         }
         Ok(())

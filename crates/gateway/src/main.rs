@@ -121,9 +121,9 @@ async fn run(flags: Flags) -> Result<()> {
         synod_daemon::tuning_overrides(&[], &Default::default(), std::env::vars_os())?;
     overrides.retain(|it| synod_protocol::cluster::Settings::LOG_KEYS.contains(&it.key.as_str()));
     overrides.extend(synod_console::memory::environment_override());
-    let (mut cluster, settings) = flags.cluster.load_with_settings(&overrides)?;
-    synod_console::request_log::configure(&settings);
-    synod_daemon::fit_to_memory(&mut cluster, &settings);
+    let mut cluster = flags.cluster.load(&overrides)?;
+    synod_console::request_log::configure(&cluster.settings);
+    synod_daemon::fit_to_memory(&mut cluster);
 
     let file = flags.cluster.cluster.unwrap_or_default();
     if let Some(warning) = synod_console::ClusterSource::warning_for(&cluster, &file) {
@@ -147,7 +147,7 @@ async fn run(flags: Flags) -> Result<()> {
             tell_operator(&format!("importing into the cluster {:?} ({})", cluster.name, file.display()));
             let prepare = async {
                 let source = EtcdClient::connect_with(&endpoint, &options).await?;
-                Import::form(&cluster, &settings, &source, &what, tell_operator).await?;
+                Import::form(&cluster, &source, &what, tell_operator).await?;
                 Import::prepare(cluster, source, &what).await
             };
             let mut import =
@@ -192,7 +192,8 @@ async fn run(flags: Flags) -> Result<()> {
         ports.push(ListenConfig { address, cluster, only_health: true });
     }
 
-    let server = Server::bind_in_memory_limit(&cluster, ports, flags.settings, settings.memory_bytes).await;
+    let server =
+        Server::bind_in_memory_limit(&cluster, ports, flags.settings, cluster.settings.memory_bytes).await;
     let server = server.context(failure)?;
 
     log::announce(server.invitation());

@@ -70,7 +70,7 @@ fn open_engine(
     // Each start gets a new random incarnation. Otherwise a late reply to a quorum read from before
     // the restart could be counted, and a read could miss an acknowledged write (safety rule S10).
     let config = Config::new(LearnerId(setup.id), synod_daemon::random_u64(), &setup.cluster);
-    let gauge = synod_daemon::memory_gauge(&setup.settings);
+    let gauge = synod_daemon::memory_gauge(&setup.cluster.settings);
     refuse_wrong_state(data_dir).map_err(Failure::data)?;
 
     let unopened = setup
@@ -225,13 +225,13 @@ fn start_threads<S: Storage>(
         );
     }
 
-    learner.state.audits = setup.settings.audit_log;
-    if !setup.settings.has_join_rate {
+    learner.state.audits = setup.cluster.settings.audit_log;
+    if !setup.cluster.settings.has_join_rate {
         learner.join_by_load();
     }
 
-    let retention = (setup.cluster.tuning.history_bytes, setup.settings.history_s);
-    let memory_bytes = synod_daemon::memory_gauge(&setup.settings).usage().limit_bytes;
+    let retention = (setup.cluster.tuning.history_bytes, setup.cluster.settings.history_s);
+    let memory_bytes = synod_daemon::memory_gauge(&setup.cluster.settings).usage().limit_bytes;
     learner.admission.reply_budget().resize(synod_daemon::response_budget_bytes(memory_bytes));
 
     let history = HistoryThread::open(data_dir, learner, retention, memory_bytes).map_err(Failure::fatal)?;

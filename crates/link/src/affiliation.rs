@@ -119,7 +119,7 @@ impl Affiliation {
 
     /// The affiliation that is attached to `cluster`, if any. See `attached_to`.
     pub fn of(cluster: &Cluster) -> Option<Arc<Affiliation>> {
-        cluster.attachment()
+        cluster.identity.affiliation()
     }
 
     /// The affiliation that is attached to `cluster`. If there is none, creates one as `of_file`
@@ -128,11 +128,11 @@ impl Affiliation {
         Affiliation::of(cluster).unwrap_or_else(|| Affiliation::of_file(cluster))
     }
 
-    /// Returns a copy of `cluster` with this affiliation attached. Some functions of the public API
-    /// need the affiliation, but can't gain a parameter for it, so they take it from their
-    /// `Cluster`.
+    /// Returns a copy of `cluster` whose connections are checked against this affiliation.
     pub fn attached_to(self: &Arc<Self>, cluster: &Cluster) -> Cluster {
-        cluster.with_attachment(Some(self.clone()))
+        let mut cluster = cluster.clone();
+        cluster.identity.set_affiliation(Some(self.clone()));
+        cluster
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -43,10 +43,11 @@ impl Scope {
         Affiliation::of(cluster).map_or(Scope::AnyCluster, Scope::Own)
     }
 
-    /// Returns a copy of `cluster` with this scope attached. Some functions of the public API need
-    /// the scope, but can't gain a parameter for it, so they take it from their `Cluster`.
+    /// Returns a copy of `cluster` whose connections have this scope.
     pub fn attached_to(&self, cluster: &Cluster) -> Cluster {
-        self.affiliation().map_or_else(|| cluster.with_attachment(None), |own| own.attached_to(cluster))
+        let mut cluster = cluster.clone();
+        cluster.identity.set_affiliation(self.affiliation().map(|own| Arc::clone(own) as _));
+        cluster
     }
 
     /// The client's affiliation, if the scope is limited to one cluster.

@@ -48,7 +48,7 @@ pub async fn send_introduced(
     address: &str,
     opening: (&Greeting, Option<&Introduction>),
 ) -> Result<PendingLink, LinkError> {
-    let key = if let Greeting::Hello(_) = opening.0 { cluster.member_key() } else { None };
+    let key = if let Greeting::Hello(_) = opening.0 { cluster.identity.member_key() } else { None };
     send_first_frame(cluster, to, address, opening, key.map(Trailer::Key)).await
 }
 

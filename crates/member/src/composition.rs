@@ -84,20 +84,13 @@ pub(crate) struct Composition {
 impl Composition {
     pub(crate) fn new(
         cluster: &ScopedCluster,
-        settings: &Settings,
         ports: Vec<RolePort>,
         hosts: &[String],
         engine: Engine,
     ) -> Self {
         Composition {
             own_cluster: cluster.clone(),
-            roles: RoleSet::new(
-                cluster.to_cluster(),
-                cluster.scope().clone(),
-                settings.clone(),
-                ports,
-                hosts,
-            ),
+            roles: RoleSet::new(cluster.to_cluster(), cluster.scope().clone(), ports, hosts),
             engine,
             gateway: OnceLock::new(),
         }

@@ -49,8 +49,6 @@ pub struct RolePlan {
 pub struct ServerPlan {
     /// The cluster file.
     pub cluster: Cluster,
-    /// The `[settings]` table of the cluster file.
-    pub settings: Settings,
     /// The roles to run.
     pub roles: Vec<RolePlan>,
     /// The learner's storage engine.
@@ -68,7 +66,7 @@ impl ServerPlan {
     /// or corrupt. Returns `None` in three cases: the setting `heal_after` is off, the server has
     /// no acceptor, or the server lacks the client certificate that a replacement needs.
     fn healer(&self) -> Option<Healer> {
-        self.settings.heal_after?;
+        self.cluster.settings.heal_after?;
         let (id, role) = self.roles.iter().find_map(|role| match role.node {
             NodeId::Acceptor(id) => Some((id, role)),
             _ => None,
@@ -93,7 +91,7 @@ pub(crate) struct FileServer {
 impl FileServer {
     /// Opens the roles' ports.
     pub(crate) async fn open(plan: ServerPlan) -> Result<FileServer> {
-        let ServerPlan { cluster, settings, roles, .. } = &plan;
+        let ServerPlan { cluster, roles, .. } = &plan;
         let mut by_address: BTreeMap<&str, BTreeMap<_, _>> = BTreeMap::new();
         for role in roles {
             let address = cluster.address(role.node).unwrap_or(&role.listen);
@@ -111,7 +109,7 @@ impl FileServer {
         let scope =
             if has_data { Scope::Own(Affiliation::of_server(cluster, None)) } else { Scope::AnyCluster };
         let own_cluster = ScopedCluster::new(cluster, scope);
-        let server = Composition::new(&own_cluster, settings, ports, &plan.host_whitelist, plan.engine);
+        let server = Composition::new(&own_cluster, ports, &plan.host_whitelist, plan.engine);
         Ok(FileServer { healer: plan.healer(), plan, server })
     }
 
@@ -140,13 +138,13 @@ impl FileServer {
             needs_formation = false;
         }
 
-        let heal_after = healer.as_ref().and(plan.settings.heal_after);
+        let heal_after = healer.as_ref().and(plan.cluster.settings.heal_after);
         let listening_time = Some(listening_time(&plan.cluster));
         Ok(Started { needs_formation, heal_after, listening_time, ..Started::default() })
     }
 
     pub(crate) fn founder(&self) -> Founder<'_> {
-        Founder::of_file(&self.plan.cluster, &self.plan.settings)
+        Founder::of_file(&self.plan.cluster)
     }
 
     /// Determines the progress of the cluster's formation. First waits until this server's roles

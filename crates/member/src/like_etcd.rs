@@ -288,8 +288,8 @@ impl<'a> Member<'a> {
     /// directory from release 0.1.1, whose member prepares all acceptors, as a server with a
     /// cluster file does.
     pub(crate) fn founder(&self) -> Founder<'_> {
-        let MemberRoles { cluster, settings, home: Home { record, is_legacy, .. }, .. } = self.roles();
-        let mut founder = Founder { list: Some(&record.known.list), ..Founder::of_file(cluster, settings) };
+        let MemberRoles { cluster, home: Home { record, is_legacy, .. }, .. } = self.roles();
+        let mut founder = Founder { list: Some(&record.known.list), ..Founder::of_file(cluster) };
         if !is_legacy {
             founder.formation = UnattendedFormation {
                 formation: record.formation.into(),

@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use synod_link::host;
-use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::{
     AcceptorId, Ballot, Cluster, ClusterId, ClusterVersion, Control, DiskId, NodeId, Predecessors, Revision,
@@ -213,17 +212,7 @@ pub async fn form(
     timeout: Duration,
     report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
-    form_with(cluster, &Settings::default(), timeout, report).await
-}
-
-/// Like [`form`], with the settings of the cluster file.
-pub async fn form_with(
-    cluster: &Cluster,
-    settings: &Settings,
-    timeout: Duration,
-    report: impl FnMut(AcceptorId, &str),
-) -> Result<Formed, FormError> {
-    form_on_disks(cluster, settings, |_, _| serving_disk(None), &Descent::default(), timeout, report).await
+    form_on_disks(cluster, |_, _| serving_disk(None), &Descent::default(), timeout, report).await
 }
 
 /// The earlier clusters from which a new cluster descends. They are recorded in the new cluster's
@@ -279,10 +268,9 @@ fn load_disk(cluster: &Cluster, old: Option<ClusterId>, formation: u128, accepto
     disk_for_load(old, (formation as u32).wrapping_add(rank as u32), host::random())
 }
 
-/// Like [`form_with`], for a cluster that serves nothing until it is loaded up to `revision`.
+/// Like [`form`], for a cluster that serves nothing until it is loaded up to `revision`.
 pub(crate) async fn form_for_load(
     cluster: &Cluster,
-    settings: &Settings,
     descent: &Descent,
     revision: Revision,
     report: impl FnMut(AcceptorId, &str),
@@ -295,13 +283,12 @@ pub(crate) async fn form_for_load(
         }
         load_disk(cluster, descent.replaces, formation, acceptor)
     };
-    form_on_disks(cluster, settings, disk, descent, STARTUP_TIMEOUT, report).await
+    form_on_disks(cluster, disk, descent, STARTUP_TIMEOUT, report).await
 }
 
 /// Forms the cluster. `disk` generates a disk ID from the formation ID and the acceptor.
 async fn form_on_disks(
     cluster: &Cluster,
-    settings: &Settings,
     disk: impl Fn(u128, NodeId) -> DiskId,
     descent: &Descent,
     timeout: Duration,
@@ -342,7 +329,7 @@ async fn form_on_disks(
                 // Set the initial cluster version only if all acceptors are merely prepared. If any
                 // is open or has data, the cluster already has a version.
                 if states.values().all(|state| matches!(state, Formation::Prepared { .. })) {
-                    set_version(cluster, settings.initial_cluster_version, &mut report).await?;
+                    set_version(cluster, cluster.settings.initial_cluster_version, &mut report).await?;
                 }
                 let step = |_| FormStep::Open { formation, first: Box::new(first.clone()) };
                 send_step(cluster, step, prepared, &mut report).await

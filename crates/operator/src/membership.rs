@@ -13,8 +13,7 @@ mod self_replacement;
 
 use std::time::Duration;
 
-use synod_protocol::cluster::Settings;
-use synod_protocol::{AcceptorId, Cluster, ClusterId, Location, NodeId, Placement, ProposerId, Rosters};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, Location, NodeId, ProposerId, Rosters};
 use tokio::time::Instant;
 
 use crate::rpc::RpcError;
@@ -225,21 +224,13 @@ pub fn describe(Membership { id, rosters, .. }: &Membership, next: Option<u64>) 
     text
 }
 
-/// Rewrites the text of a cluster file with the members of `cluster`. Comments are lost.
+/// Rewrites the text of a cluster file with the members of `cluster`, and their sites and
+/// priorities. Comments are lost.
 pub fn cluster_file(text: &str, cluster: &Cluster) -> Result<String, toml::de::Error> {
-    cluster_file_with(text, cluster, &Settings::parse(text).unwrap_or_default().placement)
-}
-
-/// Like [`cluster_file`], but takes the sites and priorities from `placement` instead of `text`.
-pub fn cluster_file_with(
-    text: &str,
-    cluster: &Cluster,
-    placement: &Placement,
-) -> Result<String, toml::de::Error> {
     let mut file: toml::Table = text.parse()?;
     let table = |nodes: Vec<(u16, NodeId, &String)>| {
         let node = |(id, node, address): (u16, NodeId, &String)| {
-            let Location { site, priority, .. } = placement.location(node);
+            let Location { site, priority, .. } = cluster.settings.placement.location(node);
             let keys = [
                 ("id", Some(toml::Value::Integer(id.into()))),
                 ("address", Some(toml::Value::String(address.clone()))),

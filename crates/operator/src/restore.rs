@@ -219,7 +219,7 @@ pub async fn load(
     let min_skip = plan.min_skip(&provenance);
     let descent = plan.descent(provenance, &wanted, now_ms);
     if plan.purpose != Purpose::MemberStart {
-        formation::form_if_new(client.cluster(), &plan.settings, &wanted, &descent, &mut report).await?;
+        formation::form_if_new(client.cluster(), &wanted, &descent, &mut report).await?;
     }
 
     let mut progress = Progress::begin(client, report).await;

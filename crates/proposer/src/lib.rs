@@ -45,8 +45,8 @@ use synod_protocol::message::{
 use synod_protocol::role::{Delay, Event, Never, ProtocolViolation, Role, RoleState, TimerKind};
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
-    AcceptorId, Ballot, ClusterVersion, Control, HandoverNote, LearnerId, NodeId,
-    ProposerId, Roster, Rosters, Voter,
+    AcceptorId, Ballot, ClusterVersion, Control, HandoverNote, LearnerId, NodeId, ProposerId, Roster,
+    Rosters, Voter,
 };
 use tracing::{debug, info};
 

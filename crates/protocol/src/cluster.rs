@@ -8,6 +8,7 @@
 
 mod delay;
 mod file;
+mod identity;
 mod nodes;
 mod open_port;
 mod settings;
@@ -31,6 +32,8 @@ use crate::limits::MAX_VALUE_BYTES;
 #[doc(hidden)]
 pub use delay::{parse_delay, parse_duration};
 pub use file::{ReadError, tables};
+#[doc(hidden)]
+pub use identity::Identity;
 use nodes::{check_address, nodes};
 pub use nodes::{is_loopback, is_vacant, port_of};
 pub use settings::Settings;
@@ -64,6 +67,11 @@ pub struct Cluster {
     pub retired: Vec<String>,
     /// How connections are protected.
     pub protection: Protection,
+    /// The table `[settings]`, with the members' sites and priorities.
+    pub settings: Settings,
+    /// Which running cluster this process belongs to, and its key. It isn't part of the file.
+    #[doc(hidden)]
+    pub identity: Identity,
 }
 
 /// How connections between processes are protected.
@@ -220,10 +228,11 @@ impl Cluster {
     /// over earlier ones. Paths of certificate directories are not resolved.
     pub fn parse(text: &str, overrides: &[Override]) -> Result<Cluster, ClusterError> {
         let mut file: File = toml::from_str(text)?;
-        file.placement()?;
+        file.settings.placement = file.placement()?;
         for setting in overrides {
             apply_override(&mut file.tuning, &mut file.settings, setting)?;
         }
+        file.settings.note_given_tuning(&file.tuning);
         let retired = RETIRED.iter().filter(|key| file.tuning.remove(**key).is_some());
         let retired: Vec<String> = retired.map(|key| key.to_string()).collect();
         let mut tuning: Tuning = file.tuning.try_into()?;
@@ -250,7 +259,7 @@ impl Cluster {
             None => QuorumSystem::majority(acceptors.keys().copied())?,
         };
         check_numbers(&file.limits, &tuning)?;
-        tuning.clamp_to_effective();
+        file.settings.clamped_tuning = tuning.clamp_to_effective();
         tuning.times = Timeouts::new(tuning.election_timeout_ms, RoundTrips::default());
         file.settings.check()?;
         let cluster = Cluster {
@@ -267,8 +276,10 @@ impl Cluster {
             tuning,
             retired,
             protection: file.tls.map_or(Protection::OwnHost, Protection::Tls),
+            settings: file.settings,
+            identity: Identity::default(),
         };
-        if file.settings.initial_cluster_version < ClusterVersion::V4
+        if cluster.settings.initial_cluster_version < ClusterVersion::V4
             && let Some((node, address)) = cluster.shared_address()
         {
             let what = "is used twice, which needs an initial_cluster_version of 4 or more";

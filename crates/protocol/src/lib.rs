@@ -23,7 +23,6 @@
 
 #[doc(hidden)]
 pub mod advice;
-mod attachment;
 mod backfill;
 mod backoff;
 pub mod cluster;

@@ -87,6 +87,5 @@
 //!   loaded into a message just before it leaves. An acceptor doesn't cast a vote that doesn't fit
 //!   on its disk. Assume that every promise has one chunk, that every value is in memory, and that
 //!   every vote fits.
-//! - **The field `attachment`** of a quorum system has nothing to do with quorums. Ignore it.
 //!
 //! Ids such as S4 and M5 name the rules in `deploy/docs/specification.md`.

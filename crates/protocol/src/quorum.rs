@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::attachment::Attachment;
 use crate::ids::AcceptorId;
 
 /// The acceptors of a cluster, and the sizes of its Phase-1 and Phase-2 quorums. Cloning is cheap.
@@ -18,8 +17,6 @@ pub struct QuorumSystem {
     acceptors: Arc<BTreeSet<AcceptorId>>,
     phase1: usize,
     phase2: usize,
-    #[serde(skip)]
-    pub(crate) attachment: Attachment,
 }
 
 /// Why a quorum system was refused.
@@ -79,12 +76,12 @@ impl QuorumSystem {
         if phase1 + phase2 <= count {
             return Err(QuorumError::Disjoint { phase1, phase2, acceptors: count });
         }
-        Ok(QuorumSystem { acceptors: Arc::new(acceptors), phase1, phase2, attachment: Attachment::default() })
+        Ok(QuorumSystem { acceptors: Arc::new(acceptors), phase1, phase2 })
     }
 
     /// A system without acceptors, in which no set of replies is a quorum.
     pub(crate) fn empty() -> Self {
-        QuorumSystem { acceptors: Arc::default(), phase1: 1, phase2: 1, attachment: Attachment::default() }
+        QuorumSystem { acceptors: Arc::default(), phase1: 1, phase2: 1 }
     }
 
     /// Whether any two quorums of different phases intersect. Only a decoded system can fail this.

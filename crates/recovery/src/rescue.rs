@@ -10,7 +10,6 @@ use std::time::Duration;
 use synod_client::Client;
 use synod_operator::membership;
 use synod_operator::restore::{self, Plan, Purpose};
-use synod_protocol::cluster::Settings;
 use synod_protocol::{Cluster, ClusterId, Predecessors, Revision, Slot};
 use tempfile::NamedTempFile;
 
@@ -179,7 +178,6 @@ impl Rescue {
     pub async fn restore(
         self,
         client: &Client,
-        settings: &Settings,
         report: impl FnMut(&str),
     ) -> Result<(ClusterId, Revision), RecoveryError> {
         let plan = Plan {
@@ -187,7 +185,6 @@ impl Rescue {
             bump: Some(self.skip),
             // `examine` has checked this.
             allows_incomplete: true,
-            settings: settings.clone(),
             ancestry: self.generation.cluster.map(|old| (old.replaced_id(), self.predecessors)),
             ..Plan::default()
         };

@@ -110,8 +110,8 @@ fn main() -> ExitCode {
         }
 
         if flags.check_config {
-            let (cluster, settings, _) = flags.load()?;
-            let plan = flags.plan(&cluster, &settings, flags.finder(&cluster).await.roles()?)?;
+            let (cluster, _) = flags.load()?;
+            let plan = flags.plan(&cluster, flags.finder(&cluster).await.roles()?)?;
             plan.check_advertised_hosts()?;
             info!("the configuration is valid");
             return Ok(());
@@ -121,7 +121,7 @@ fn main() -> ExitCode {
         // `_claim` lives.
         let _claim =
             if flags.cluster.cluster.is_none() { Some(flags.use_local_cluster().await?) } else { None };
-        let (cluster, settings, overrides) = flags.load()?;
+        let (cluster, overrides) = flags.load()?;
         let _check = ServerFlags {
             cluster: flags.cluster.clone(),
             overrides,
@@ -131,8 +131,7 @@ fn main() -> ExitCode {
         .register_check();
         let finder = flags.finder(&cluster).await;
         let stop = stop_request(flags.lifeline)?;
-        composition::serve_found_roles(finder, move |found| flags.plan(&cluster, &settings, found), stop)
-            .await
+        composition::serve_found_roles(finder, move |found| flags.plan(&cluster, found), stop).await
     })
 }
 
@@ -198,7 +197,7 @@ impl Flags {
 
     /// Loads the cluster file with the overrides from flags and environment variables, and applies
     /// its process-wide settings. Also returns those overrides.
-    fn load(&self) -> Result<(Cluster, FileSettings, Vec<Override>)> {
+    fn load(&self) -> Result<(Cluster, Vec<Override>)> {
         let command = Flags::command();
         let variables = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str());
         let known: BTreeSet<String> = variables.chain(["SYNOD_ENDPOINTS"]).map(Into::into).collect();
@@ -211,12 +210,12 @@ impl Flags {
             overrides.insert(0, Override { source_name, key: FileSettings::HEAL_KEY.into(), value });
         }
 
-        let (mut cluster, mut settings) = self.cluster.load_with_settings(&overrides)?;
-        settings.initial_quota_bytes = self.initial_quota_bytes;
-        synod_daemon::fit_to_memory(&mut cluster, &settings);
-        synod_daemon::warn_of_settings(&cluster, &settings, &unknown);
-        synod_console::request_log::configure(&settings);
-        Ok((cluster, settings, overrides))
+        let mut cluster = self.cluster.load(&overrides)?;
+        cluster.settings.initial_quota_bytes = self.initial_quota_bytes;
+        synod_daemon::fit_to_memory(&mut cluster);
+        synod_daemon::warn_of_settings(&cluster, &unknown);
+        synod_console::request_log::configure(&cluster.settings);
+        Ok((cluster, overrides))
     }
 
     fn directories(&self) -> Directories {
@@ -233,7 +232,7 @@ impl Flags {
 
     /// Checks the addresses, certificates and directories of the roles that were `found` for this
     /// host, and builds the server's plan.
-    fn plan(&self, cluster: &Cluster, settings: &FileSettings, found: HostRoles) -> Result<ServerPlan> {
+    fn plan(&self, cluster: &Cluster, found: HostRoles) -> Result<ServerPlan> {
         composition::check_roles(cluster, &found)?;
         let HostRoles { roles, gateway } = found;
         for role in roles.iter().filter(|role| !matches!(role.node, NodeId::Proposer(_))) {
@@ -253,7 +252,6 @@ impl Flags {
 
         Ok(ServerPlan {
             cluster: cluster.clone(),
-            settings: settings.clone(),
             roles,
             engine: self.engine,
             gateway,

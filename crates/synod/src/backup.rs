@@ -315,7 +315,6 @@ impl Restore {
             without_leases: self.without_leases,
             bump: self.bump_revision,
             allows_incomplete: self.allow_incomplete,
-            settings: invocation.settings.clone(),
             ancestry: synod_recovery::read_ancestry(&self.file),
             ..Plan::default()
         };

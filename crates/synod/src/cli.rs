@@ -18,7 +18,7 @@ use synod_client::{ConnectError, Endpoints};
 use synod_console::cluster::{ClusterFileError, ClusterFlags};
 use synod_console::stopped_cluster::Stopped;
 use synod_console::{ClusterSource, duration, eprintln, fail};
-use synod_protocol::cluster::{Override, Protection, Settings};
+use synod_protocol::cluster::{Override, Protection};
 use synod_protocol::tuning::Tuning;
 
 use crate::auth;
@@ -446,12 +446,12 @@ fn prepare(
         let endpoints =
             Endpoints::from(addresses).protection(protection).timeout(deadline.max(wait.unwrap_or_default()));
         let cluster = runtime.block_on(endpoints.discover())?;
-        return Ok((Invocation::new(cluster, Settings::default(), None, deadline), runtime));
+        return Ok((Invocation::new(cluster, None, deadline), runtime));
     }
 
     let flags = arguments.cluster.clone().or_local()?;
-    let (cluster, settings) = flags.load_with_settings(&overrides())?;
-    Ok((Invocation::new(cluster, settings, flags.cluster, deadline), runtime))
+    let cluster = flags.load(&overrides())?;
+    Ok((Invocation::new(cluster, flags.cluster, deadline), runtime))
 }
 
 /// Reads the tuning overrides from the environment: `SYNOD_<KEY>` for each tuning key.

@@ -9,7 +9,6 @@ use anyhow::bail;
 use synod_client::{Client, Options};
 use synod_operator::ScopedCluster;
 use synod_protocol::Cluster;
-use synod_protocol::cluster::Settings;
 
 use crate::exit::Usage;
 
@@ -31,7 +30,6 @@ pub(crate) enum Source {
 #[derive(Debug)]
 pub(crate) struct Invocation {
     pub(crate) cluster: ScopedCluster,
-    pub(crate) settings: Settings,
     /// The path of the cluster file, or `None` if the cluster was selected by member addresses.
     pub(crate) file: Option<PathBuf>,
     pub(crate) deadline: Duration,
@@ -45,16 +43,10 @@ pub(crate) struct Invocation {
 
 impl Invocation {
     /// The context of a command that is given as the program's arguments.
-    pub(crate) fn new(
-        cluster: Cluster,
-        settings: Settings,
-        file: Option<PathBuf>,
-        deadline: Duration,
-    ) -> Invocation {
+    pub(crate) fn new(cluster: Cluster, file: Option<PathBuf>, deadline: Duration) -> Invocation {
         let cluster = ScopedCluster::of(&cluster).affiliated();
         Invocation {
             cluster,
-            settings,
             file,
             deadline,
             client: OnceCell::new(),

@@ -15,7 +15,7 @@ use synod_client::{Client, Options};
 use synod_daemon::Setup;
 use synod_daemon::host::{self, Host};
 use synod_operator::{bootstrap, certificates};
-use synod_protocol::cluster::{Protection, Settings, tables};
+use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::{ClientId, Cluster, LearnerId, NodeId};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -122,7 +122,6 @@ impl Builder {
             tables(self.members, |node| machines.entry(node).or_insert(self.disks.machine(node)).address());
         let text = format!("name = 'test'\n{}{members}", self.settings);
         let mut cluster = Cluster::parse(&text, &[]).unwrap_or_else(|error| panic!("{error}"));
-        let settings = Settings::parse(&text).unwrap_or_else(|error| panic!("{error}"));
         if let Some(keys) = self.keys {
             certificates::make(&cluster, &keys, SystemTime::now()).unwrap_or_else(|error| panic!("{error}"));
             cluster.protection = Protection::Tls(keys);
@@ -130,7 +129,6 @@ impl Builder {
 
         VirtualCluster {
             cluster,
-            settings,
             disks: self.disks,
             machines: Mutex::new(machines),
             isolates_own_host: AtomicBool::new(false),
@@ -161,7 +159,6 @@ fn count_start(directory: &Path) -> u64 {
 #[must_use = "dropping a cluster stops it"]
 pub struct VirtualCluster {
     cluster: Cluster,
-    settings: Settings,
     disks: Disks,
     machines: Mutex<BTreeMap<NodeId, Machine>>,
     /// Whether `isolate` was called for the test's own host. All clusters in a runtime share that
@@ -183,7 +180,7 @@ impl VirtualCluster {
     /// Starts all members of the cluster file, forms the cluster, and waits until it serves.
     pub async fn form(&self) {
         self.cluster.acceptors.keys().for_each(|id| self.start(*id));
-        let formed = bootstrap::form_with(&self.cluster, &self.settings, STARTUP_TIMEOUT, |_, _| {}).await;
+        let formed = bootstrap::form(&self.cluster, STARTUP_TIMEOUT, |_, _| {}).await;
         self.check_started(formed);
         self.members().for_each(|node| self.start(node));
         let client = self.client().with_deadline(STARTUP_TIMEOUT);
@@ -218,11 +215,6 @@ impl VirtualCluster {
     /// start afterwards.
     pub fn config_mut(&mut self) -> &mut Cluster {
         &mut self.cluster
-    }
-
-    /// The `[settings]` table of the cluster file.
-    pub fn settings(&self) -> &Settings {
-        &self.settings
     }
 
     /// The learners' addresses with commas between them, for [`Client::connect_to`].
@@ -303,12 +295,7 @@ impl VirtualCluster {
         );
         self.with_machine(node, |machine| {
             if !machine.is_running() {
-                machine.start(Setup::embedded(
-                    node,
-                    self.cluster.clone(),
-                    self.settings.clone(),
-                    machine.address(),
-                ));
+                machine.start(Setup::embedded(node, self.cluster.clone(), machine.address()));
             }
         });
     }

@@ -30,7 +30,7 @@ fn example() -> Daemons {
 }
 
 fn members(daemons: &Daemons, site: &str) -> Vec<NodeId> {
-    let placement = Settings::parse(EXAMPLE).unwrap().placement;
+    let placement = Cluster::parse(EXAMPLE, &[]).unwrap().settings.placement;
     daemons.nodes().into_iter().filter(|node| placement.site(*node).unwrap().to_string() == site).collect()
 }
 

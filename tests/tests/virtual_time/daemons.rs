@@ -97,9 +97,7 @@ impl Daemons {
     }
 
     pub(crate) async fn form(&self) {
-        synod_operator::bootstrap::form_with(&self.cluster, self.hosts.settings(), DEADLINE, |_, _| {})
-            .await
-            .unwrap();
+        synod_operator::bootstrap::form(&self.cluster, DEADLINE, |_, _| {}).await.unwrap();
     }
 
     /// Makes a backup, like `synod backup`.

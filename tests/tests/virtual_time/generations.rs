@@ -149,7 +149,9 @@ impl World {
     }
 
     fn connect(&self, host: ClientId, user: Option<&str>) -> impl Future<Output = Client> + use<> {
-        let (actor, cluster) = (user.map(|user| Actor::User(user.into())), self.hosts.config().clone());
+        let actor = user.map(|user| Actor::User(user.into()));
+        let mut cluster = self.hosts.config().clone();
+        cluster.settings.initial_cluster_version = self.version;
         self.hosts.run_on(host, async { Client::acting_for(actor, cluster, Options { deadline: DEADLINE }) })
     }
 
@@ -380,8 +382,6 @@ impl World {
     /// Runs `synod admin recover` or `synod restore`. Returns whether it says that it had finished.
     async fn run_command(&mut self, plan: &Plan) -> bool {
         let recovers = plan.is_recovery && self.random.random_bool(0.7);
-        let mut settings = Settings::default();
-        settings.initial_cluster_version = self.version;
         let (cluster, client) = (self.hosts.config(), self.connect(OPERATOR, None).await);
         let command = async {
             if recovers {
@@ -390,11 +390,10 @@ impl World {
                     return Ok(true);
                 }
                 rescue.check_target(cluster).await?;
-                return rescue.restore(&client, &settings, |_| {}).await.map(|_| false);
+                return rescue.restore(&client, |_| {}).await.map(|_| false);
             }
             let (file, mut options) = open(&plan.path);
             options.bump = plan.bump;
-            options.settings = settings.clone();
             match load(&client, file, options, |_: &str| {}).await {
                 Ok(loaded) => Ok(loaded.was_finished),
                 // The lock's holder writes as soon as it can.

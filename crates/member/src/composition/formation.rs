@@ -50,7 +50,6 @@ pub(crate) struct Founder<'a> {
     /// The addresses of the initial members. Connections to them accept any cluster, because this
     /// server belongs to no cluster yet, and must notice if one exists.
     pub(crate) cluster: ScopedCluster,
-    pub(crate) settings: &'a Settings,
     pub(crate) formation: UnattendedFormation,
     /// The member list, which supplies names for messages. Present only in etcd mode.
     pub(crate) list: Option<&'a MemberList>,
@@ -73,9 +72,9 @@ pub(crate) fn is_unattended(file: &Cluster, own: &Profile) -> bool {
 
 impl<'a> Founder<'a> {
     /// Creates a `Founder` that prepares all acceptors in a cluster file.
-    pub(crate) fn of_file(cluster: &Cluster, settings: &'a Settings) -> Founder<'a> {
+    pub(crate) fn of_file(cluster: &Cluster) -> Founder<'a> {
         let formation = UnattendedFormation { formation: wire::hash_of(&cluster.name), ..Default::default() };
-        Founder { cluster: ScopedCluster::any(cluster), settings, formation, list: None }
+        Founder { cluster: ScopedCluster::any(cluster), formation, list: None }
     }
 
     /// Queries all processes to determine the progress of the formation.
@@ -147,7 +146,7 @@ impl<'a> Founder<'a> {
     /// Applies `--initial-quota-bytes`. Only a server that has just formed the cluster does this,
     /// so that neither a restart nor a replaced disk changes the quota of an existing cluster.
     async fn set_initial_quota(&self) {
-        let bytes = self.settings.initial_quota_bytes;
+        let bytes = self.cluster.settings.initial_quota_bytes;
         if bytes == 0 {
             return;
         }
@@ -169,7 +168,7 @@ impl<'a> Founder<'a> {
             return silent;
         }
 
-        match self.formation.step(&self.cluster, self.settings).await {
+        match self.formation.step(&self.cluster).await {
             Ok(Some(id)) if self.list.is_none() => {
                 info!(
                     %id,

@@ -187,8 +187,8 @@ fn check_member(config: &MemberConfig, path: PathBuf, record: Record) -> Result<
     check_peer_certificates(&security, &record).context("the peer certificates can't be used")?;
 
     let home = Home::new(path, record);
-    let (cluster, settings) = home.cluster(config, &security)?;
-    synod_daemon::warn_of_settings(&cluster, &settings, &[]);
+    let cluster = home.cluster(config, &security)?;
+    synod_daemon::warn_of_settings(&cluster, &[]);
     request_size::warn_of_flag(&config.flags, &home);
     Ok(cluster)
 }

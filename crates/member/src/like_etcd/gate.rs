@@ -163,7 +163,7 @@ impl PeerGate {
     }
 
     fn own_digest(&self) -> String {
-        self.cluster.member_key().map(|key| self.digest(key)).unwrap_or_default()
+        self.cluster.identity.member_key().map(|key| self.digest(key)).unwrap_or_default()
     }
 
     /// The key digest that the member at `address` reports.
@@ -192,7 +192,7 @@ impl PeerGate {
 
     /// Notifies the other voters that this member runs at `url`.
     pub(super) async fn tell_of_move(&self, url: &str) {
-        let Some(key) = self.cluster.member_key() else { return };
+        let Some(key) = self.cluster.identity.member_key() else { return };
         let list = self.registry.list();
         let others = list.voters().filter(|other| other.number != key.number);
         let notifications =

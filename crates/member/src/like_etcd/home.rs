@@ -340,22 +340,17 @@ impl Home {
 
     /// Builds the cluster configuration and the settings. The configuration lists the roles of all
     /// voting members. If this member doesn't vote yet, its learner is listed as an observer.
-    pub(super) fn cluster(
-        &self,
-        config: &MemberConfig,
-        security: &PeerSecurity,
-    ) -> Result<(Cluster, Settings)> {
+    pub(super) fn cluster(&self, config: &MemberConfig, security: &PeerSecurity) -> Result<Cluster> {
         let text = self.cluster_text(security)?;
         let mut cluster = Cluster::parse(&text, &config.overrides)?;
-        let mut settings = Settings::parse_with(&text, &config.overrides)?;
-        synod_daemon::fit_to_memory(&mut cluster, &settings);
+        synod_daemon::fit_to_memory(&mut cluster);
 
         if let Some(compaction) = config.compaction
             && !self.is_legacy
         {
-            settings.history_s = compaction.history_s();
+            cluster.settings.history_s = compaction.history_s();
         }
-        Ok((Cluster { protection: security.protection(&self.path), ..cluster }, settings))
+        Ok(Cluster { protection: security.protection(&self.path), ..cluster })
     }
 
     fn cluster_text(&self, security: &PeerSecurity) -> Result<String> {

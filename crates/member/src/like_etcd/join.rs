@@ -46,7 +46,7 @@ impl Seeds {
         ensure!(!members.is_empty(), NO_SEEDS);
 
         let security = PeerSecurity::of(&config.flags, &known.list, *number)?;
-        let (file, _) = home.cluster(config, &security)?;
+        let file = home.cluster(config, &security)?;
         security.install(&file)?;
         synod_link::certificate_expiry(&file, ClientId(0).into())?;
         Ok(Seeds { file, members, own_urls: config.peer_urls.clone() })

@@ -178,7 +178,7 @@ fn examine_snapshot(database: &Path, value_bytes: u64) -> Result<(u128, Vec<Clus
 async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Record> {
     wait_until_closed(old).await;
     let own = old.record.own();
-    let (file, _) = old.cluster(config, &PeerSecurity::OwnHost)?;
+    let file = old.cluster(config, &PeerSecurity::OwnHost)?;
 
     // With a cluster file that has no members, the recovery reads only the directories, and
     // contacts no process.

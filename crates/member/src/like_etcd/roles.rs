@@ -51,7 +51,6 @@ pub(crate) struct MemberRoles {
     pub(crate) home: Home,
     security: PeerSecurity,
     pub(crate) cluster: Cluster,
-    pub(crate) settings: Settings,
     pub(crate) registry: Arc<Registry>,
     pub(super) gate: Arc<PeerGate>,
     pub(crate) healer: Healer,
@@ -105,8 +104,8 @@ impl MemberRoles {
             checked => checked?,
         }
 
-        let (mut cluster, settings) = home.cluster(config, &security)?;
-        cluster.set_member_key(KeySource::Own(home.key()));
+        let mut cluster = home.cluster(config, &security)?;
+        cluster.identity.set_member_key(KeySource::Own(home.key()));
         // Tell the roles where the client ports' certificates are, so that they also report when
         // those expire.
         cluster.gateway_tls = Some(home.path.join(CLIENT_TLS_DIR));
@@ -115,14 +114,13 @@ impl MemberRoles {
         synod_link::certificate_expiry(&cluster, AcceptorId(number).into())
             .context("the peer certificates can't be used")?;
         home.save(&security)?;
-        synod_daemon::warn_of_settings(&cluster, &settings, &[]);
-        synod_console::request_log::configure(&settings);
+        synod_daemon::warn_of_settings(&cluster, &[]);
+        synod_console::request_log::configure(&cluster.settings);
 
         let affiliation = Affiliation::of_server(&cluster, Some(home.record.known.list.cluster_id));
         home.record.known.cluster.inspect(|id| affiliation.bind(&Profile::new(*id)));
         let server = Composition::new(
             &ScopedCluster::new(&cluster, Scope::Own(affiliation)),
-            &settings,
             ports,
             &config.flags.host_whitelist,
             config.engine,
@@ -146,7 +144,6 @@ impl MemberRoles {
             home,
             security,
             cluster,
-            settings,
             registry,
             gate,
             healer,

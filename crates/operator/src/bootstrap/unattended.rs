@@ -10,7 +10,6 @@
 //! get the same ID, so their steps add up to one formation. If the acceptors end up prepared under
 //! different IDs, none of them is opened.
 
-use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::{AcceptorId, ClusterId, NodeId};
 
@@ -40,11 +39,7 @@ impl UnattendedFormation {
     /// # Errors
     /// As for [`form`](super::form). Other servers take their steps while the acceptors are being
     /// queried, so an error may disappear at the next step.
-    pub async fn step(
-        &self,
-        cluster: &ScopedCluster,
-        settings: &Settings,
-    ) -> Result<Option<ClusterId>, FormError> {
+    pub async fn step(&self, cluster: &ScopedCluster) -> Result<Option<ClusterId>, FormError> {
         let report = &mut |_: AcceptorId, _: &str| {};
         let states =
             send_step(cluster, |_| FormStep::Query, cluster.acceptors.keys().copied().collect(), report)
@@ -69,7 +64,7 @@ impl UnattendedFormation {
             }
             Plan::Open { formation, mut first, prepared } => {
                 if states.values().all(|state| matches!(state, Formation::Prepared { .. })) {
-                    set_version(cluster, settings.initial_cluster_version, report).await?;
+                    set_version(cluster, cluster.settings.initial_cluster_version, report).await?;
                 }
                 self.descent.record_in(&mut first);
                 if let Some(text) = &self.annotation {

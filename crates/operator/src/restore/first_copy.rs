@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use synod_client::Client;
-use synod_protocol::cluster::Settings;
 use synod_protocol::command::{AdminCommand, Record};
 use synod_protocol::rights::Rights;
 use synod_protocol::{Cluster, LeaseId, Lineage, Revision};
@@ -33,19 +32,8 @@ impl std::fmt::Debug for FirstCopy {
 impl FirstCopy {
     /// Forms the cluster, unless it is already formed. A cluster that is formed here serves nothing
     /// until the copy has ended.
-    pub async fn form(
-        cluster: &Cluster,
-        settings: &Settings,
-        mut report: fn(&str),
-    ) -> Result<(), RestoreError> {
-        formation::form_if_new(
-            cluster,
-            settings,
-            &Lineage::new(0, Revision(1)),
-            &Default::default(),
-            &mut report,
-        )
-        .await
+    pub async fn form(cluster: &Cluster, mut report: fn(&str)) -> Result<(), RestoreError> {
+        formation::form_if_new(cluster, &Lineage::new(0, Revision(1)), &Default::default(), &mut report).await
     }
 
     /// Begins the copy. `lineage` identifies the etcd state that is copied.

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use synod_protocol::cluster::Settings;
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::{Cluster, ClusterId, Lineage, Roster, Slot};
 use tokio::time::sleep;
@@ -22,7 +21,6 @@ use crate::source::DISCOVERY_TIMEOUT;
 /// Forms the cluster for a restore with this lineage, unless the cluster is already formed.
 pub(super) async fn form_if_new(
     cluster: &Cluster,
-    settings: &Settings,
     lineage: &Lineage,
     descent: &Descent,
     report: &mut impl Report,
@@ -97,7 +95,7 @@ pub(super) async fn form_if_new(
         }
     };
 
-    form_for_load(cluster, settings, descent, lineage.loaded_revision(), step).await?;
+    form_for_load(cluster, descent, lineage.loaded_revision(), step).await?;
     Ok(())
 }
 

@@ -3,7 +3,6 @@
 
 use std::fs::File;
 
-use synod_protocol::cluster::Settings;
 use synod_protocol::{ClusterId, Lineage, Predecessors, Revision, Succession};
 use synod_store::SnapshotOrigin;
 use synod_store::history::Replay;
@@ -40,8 +39,6 @@ pub struct Plan {
     pub bump: Option<u64>,
     /// Whether to load a file that has a [flaw](crate::backup::Flaw).
     pub allows_incomplete: bool,
-    /// The settings with which the cluster is formed, unless it is formed already.
-    pub settings: Settings,
     /// The backup's cluster and its predecessors, if a recovery has found them out.
     pub ancestry: Option<(ClusterId, Predecessors)>,
 }

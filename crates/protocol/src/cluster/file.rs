@@ -72,7 +72,7 @@ impl Cluster {
     pub fn resolve_tls_paths(mut self, file: &Path) -> Cluster {
         if self.name == LIKE_ETCD {
             let real = file.canonicalize().unwrap_or_else(|_| file.into());
-            self.set_member_key(KeySource::File(real.with_file_name(MemberKey::FILE)));
+            self.identity.set_member_key(KeySource::File(real.with_file_name(MemberKey::FILE)));
         }
         let own = match &mut self.protection {
             Protection::Tls(directory) => Some(directory),

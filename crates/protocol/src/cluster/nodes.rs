@@ -1,14 +1,11 @@
 //! The cluster's topology: the nodes' addresses, which node dials which, and which nodes may be on
 //! other hosts, so that connections to them need encryption.
 
-use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
 use super::{Cluster, ClusterError, Node};
 use crate::ids::{AcceptorId, DiskId, LearnerId, NodeId};
-use crate::member_key::{KeySource, MemberKey};
 use crate::membership::roster::RosterVersion;
 use crate::membership::roster::{Roster, Rosters};
 use crate::transport::handshake::{Hello, NodeIdentity};
@@ -64,8 +61,8 @@ impl Cluster {
             addresses.extend(roster.addresses.clone());
         }
         let mut cluster = self.clone();
-        (cluster.members, cluster.quorums) = (now.number, now.quorums.clone());
-        cluster.quorums.attachment = self.quorums.attachment.clone();
+        cluster.members = now.number;
+        cluster.quorums = now.quorums.clone();
         (cluster.acceptors, cluster.proposers, cluster.learners) = Default::default();
         for (node, address) in addresses {
             match node {
@@ -77,36 +74,6 @@ impl Cluster {
         }
         cluster.observers.retain(|id, _| !cluster.learners.contains_key(id));
         cluster
-    }
-
-    /// What is attached to this value and its clones, if it has this type.
-    #[doc(hidden)]
-    pub fn attachment<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        self.quorums.attachment.affiliation.clone()?.downcast().ok()
-    }
-
-    /// This cluster with another attachment.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_attachment(&self, attachment: Option<Arc<dyn Any + Send + Sync>>) -> Cluster {
-        let mut cluster = self.clone();
-        cluster.quorums.attachment.affiliation = attachment;
-        cluster
-    }
-
-    /// The key that this value's callers show, if they have one.
-    #[doc(hidden)]
-    pub fn member_key(&self) -> Option<MemberKey> {
-        match self.quorums.attachment.key.as_deref()? {
-            KeySource::Own(key) => Some(*key),
-            KeySource::File(path) => MemberKey::read(path),
-        }
-    }
-
-    /// Gives this value and its later clones a key.
-    #[doc(hidden)]
-    pub fn set_member_key(&mut self, source: KeySource) {
-        self.quorums.attachment.key = Some(source.into());
     }
 
     /// The addresses of [`Cluster::nodes`], each once.

@@ -1,17 +1,16 @@
-//! The `[settings]` table of the cluster file. New settings go here, because new fields in
-//! [`Cluster`](super::Cluster) or [`Tuning`] would break the public API.
+//! The `[settings]` table of the cluster file.
 //!
 //! To add a setting, add a field to [`Settings`] with its default, and its range to
-//! [`Settings::check`]. Daemons find the values in `Setup::settings`.
+//! `Settings::check`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::{ClusterError, File, Override, apply_override};
+use super::ClusterError;
 use crate::membership::placement::Placement;
-use crate::tuning::{RETIRED, Tuning};
+use crate::tuning::Tuning;
 use crate::version::ClusterVersion;
 
 /// A smaller `memory_bytes` is refused as a mistake, such as a value given in megabytes.
@@ -132,28 +131,13 @@ impl Settings {
         Ok(())
     }
 
-    /// Reads the settings from a cluster file's text.
-    pub fn parse(text: &str) -> Result<Settings, ClusterError> {
-        Settings::parse_with(text, &[])
-    }
-
-    /// Like [`Settings::parse`], but also applies a process's overrides.
-    pub fn parse_with(text: &str, overrides: &[Override]) -> Result<Settings, ClusterError> {
-        let file: File = toml::from_str(text)?;
-        let placement = file.placement()?;
-        let File { mut settings, mut tuning, .. } = file;
-        settings.placement = placement;
-        overrides.iter().try_for_each(|setting| apply_override(&mut tuning, &mut settings, setting))?;
-
-        settings.given_tuning = tuning.keys().cloned().collect();
-        settings.has_join_rate = tuning.contains_key("join_bytes_per_s");
+    /// Records which keys of `[tuning]` the file or an override sets.
+    pub(super) fn note_given_tuning(&mut self, tuning: &toml::Table) {
+        self.given_tuning = tuning.keys().cloned().collect();
+        self.has_join_rate = tuning.contains_key("join_bytes_per_s");
         if tuning.contains_key("history_bytes") {
-            settings.history_s = 0;
+            self.history_s = 0;
         }
-
-        tuning.retain(|key, _| !RETIRED.contains(&key));
-        settings.clamped_tuning = tuning.try_into::<Tuning>()?.clamp_to_effective();
-        settings.check().map(|()| settings)
     }
 
     /// Shrinks the caches and buffers whose sizes aren't set explicitly, each to a fraction of
@@ -182,7 +166,7 @@ impl Settings {
     }
 
     /// Refuses values that are out of their range.
-    pub fn check(&self) -> Result<(), ClusterError> {
+    pub(super) fn check(&self) -> Result<(), ClusterError> {
         if let Some(value @ ..MIN_MEMORY_BYTES) = self.memory_bytes {
             let needed = format!("{MIN_MEMORY_BYTES} or more, in bytes");
             return Err(ClusterError::Number { key: Settings::MEMORY_KEY.into(), value, needed });
@@ -209,12 +193,19 @@ impl Settings {
 mod tests {
     use super::*;
     use crate::Cluster;
+    use crate::cluster::Override;
+
+    /// The settings of a file that ends with these tables.
+    fn parse(rest: &str, overrides: &[Override]) -> Result<Settings, ClusterError> {
+        let members = crate::cluster::tables((1, 1, 1), |node| format!("{node}:1"));
+        Ok(Cluster::parse(&format!("name = 'x'\n{members}{rest}"), overrides)?.settings)
+    }
 
     #[test]
     fn an_explicit_history_bytes_is_the_only_limit_even_if_it_equals_the_default() {
         let history_s = |tuning: &str, key: &str| {
             let overrides = [Override { source_name: "--set".into(), key: key.into(), value: "9".into() }];
-            Settings::parse_with(&format!("name = \"x\"\n[tuning]\n{tuning}"), &overrides).unwrap().history_s
+            parse(&format!("[tuning]\n{tuning}"), &overrides).unwrap().history_s
         };
         assert_eq!(history_s("heal_bytes = 9", "pin_bytes"), 600);
         assert_eq!(history_s("history_bytes = 134217728", "pin_bytes"), 0);
@@ -223,7 +214,7 @@ mod tests {
 
     #[test]
     fn only_the_sizes_that_are_not_given_shrink_with_the_memory() {
-        let settings = Settings::parse("name = 'x'\n[tuning]\nretained_bytes = 268435456").unwrap();
+        let settings = parse("[tuning]\nretained_bytes = 268435456", &[]).unwrap();
         let fitted = |memory_bytes| {
             let mut tuning = Tuning::default();
             settings.fit_tuning(&mut tuning, memory_bytes);
@@ -241,8 +232,7 @@ mod tests {
         let memory = |value: &str| {
             let set =
                 [Override { source_name: "--set".into(), key: "memory_bytes".into(), value: value.into() }];
-            Settings::parse_with("name = 'x'\n[settings]\nmemory_bytes = 99000000", &set)
-                .map(|it| it.memory_bytes)
+            parse("[settings]\nmemory_bytes = 99000000", &set).map(|it| it.memory_bytes)
         };
         assert_eq!(memory("8589934592").unwrap(), Some(8 << 30));
         for wrong in ["512", "1G", "-1", ""] {
@@ -256,7 +246,7 @@ mod tests {
         let tuning = "[tuning]\nelection_timeout_ms = 5\nqueue_bytes = 1\nseal_ms = 1\nheal_ms = 1";
         let file = format!("name = \"x\"\n{tables}{tuning}");
         assert_eq!(Cluster::parse(&file, &[]).unwrap().tuning.times.election_timeout_ms, 50);
-        let clamped = Settings::parse(&file).unwrap().clamped_tuning;
+        let clamped = Cluster::parse(&file, &[]).unwrap().settings.clamped_tuning;
         assert_eq!(clamped, ["election_timeout_ms = 50", "queue_bytes = 6291456"]);
     }
 
@@ -264,10 +254,9 @@ mod tests {
     fn settings_have_defaults_and_are_checked_with_the_rest_of_the_file() {
         let tables = crate::cluster::tables((1, 1, 1), |node| format!("{node}:1"));
         let file = |line: &str| format!("name = \"x\"\n{tables}[settings]\n{line}");
-        assert_eq!(Settings::parse(&file("")).unwrap(), Settings::default());
+        assert_eq!(Cluster::parse(&file(""), &[]).unwrap().settings, Settings::default());
         let older = file("initial_cluster_version = 2");
-        assert_eq!(Settings::parse(&older).unwrap().initial_cluster_version, ClusterVersion::V2);
-        assert!(Cluster::parse(&older, &[]).is_ok());
+        assert_eq!(Cluster::parse(&older, &[]).unwrap().settings.initial_cluster_version, ClusterVersion::V2);
         for (line, named) in [
             ("initial_cluster_version = 0", "between 1 and"),
             ("initial_cluster_version = 99", "between 1 and"),

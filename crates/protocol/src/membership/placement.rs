@@ -218,7 +218,6 @@ impl PlacementEdits {
 mod tests {
     use super::*;
     use crate::Cluster;
-    use crate::cluster::Settings;
 
     /// Acceptors, proposers and learners at these sites; an empty name is no site.
     fn file(sites: [&[&str]; 3]) -> String {
@@ -234,9 +233,10 @@ mod tests {
 
     fn expendable(sites: [&[&str]; 3], down: &str) -> Vec<String> {
         let text = file(sites);
-        let (cluster, settings) = (Cluster::parse(&text, &[]).unwrap(), Settings::parse(&text).unwrap());
+        let cluster = Cluster::parse(&text, &[]).unwrap();
         let members = cluster.nodes().map(|(node, _)| node);
-        let losses = settings.placement.site_losses(members, &cluster.quorums, |it| it.to_string() != down);
+        let losses =
+            cluster.settings.placement.site_losses(members, &cluster.quorums, |it| it.to_string() != down);
         losses.into_iter().filter(|(_, why)| why.is_none()).map(|(site, _)| site.0).collect()
     }
 

@@ -290,13 +290,7 @@ impl Admin {
                 }
                 let mut states = BTreeMap::new();
                 let report = |acceptor, line: &str| drop(states.insert(acceptor, line.to_string()));
-                let formed = bootstrap::form_with(
-                    &invocation.cluster,
-                    &invocation.settings,
-                    bootstrap::STARTUP_TIMEOUT,
-                    report,
-                )
-                .await;
+                let formed = bootstrap::form(&invocation.cluster, bootstrap::STARTUP_TIMEOUT, report).await;
                 let formed =
                     formed.inspect_err(|_| states.iter().for_each(|(id, line)| eprintln!("{id}: {line}")))?;
 
@@ -325,7 +319,8 @@ impl Admin {
                     );
                 }
 
-                let file = membership::cluster_file_with(&text, &cluster, &placement)?;
+                cluster.settings.placement = placement;
+                let file = membership::cluster_file(&text, &cluster)?;
                 output::print(format!("{file}\n").as_bytes());
                 Ok(Exit::Ok)
             }

@@ -4,12 +4,12 @@
 use std::io::{self, IsTerminal, Write, stdin};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::Args;
 use synod_console::{Output, eprintln};
 use synod_operator::restore;
 use synod_protocol::Cluster;
-use synod_protocol::cluster::{Protection, Settings};
+use synod_protocol::cluster::Protection;
 use synod_recovery::{ExamineOptions, Rescue};
 
 use crate::backup::STDIO;
@@ -128,8 +128,7 @@ impl Recover {
             return Ok(Exit::Failed);
         }
 
-        let (cluster, revision) =
-            rescue.restore(&new.client(), &new.settings, |line| eprintln!("{line}")).await?;
+        let (cluster, revision) = rescue.restore(&new.client(), |line| eprintln!("{line}")).await?;
         eprintln!("recovered: cluster {cluster} accepts writes, starting at revision {revision}");
         Ok(Exit::Ok)
     }
@@ -154,15 +153,13 @@ fn pipe(mut rescue: Rescue) -> anyhow::Result<Exit> {
 /// other than loopback but configures neither, the new cluster uses the old cluster's setting.
 fn other_cluster(file: &Path, old: &Invocation) -> anyhow::Result<Invocation> {
     let mut cluster = Cluster::read(file)?;
-    let settings =
-        Settings::parse(&std::fs::read_to_string(file)?).with_context(|| file.display().to_string())?;
     let is_local = cluster
         .nodes()
         .all(|(_, address)| address.parse::<std::net::SocketAddr>().is_ok_and(|it| it.ip().is_loopback()));
     if cluster.protection == Protection::OwnHost && !is_local {
         cluster.protection = old.cluster.protection.clone();
     }
-    Ok(Invocation::new(cluster, settings, Some(file.into()), old.deadline))
+    Ok(Invocation::new(cluster, Some(file.into()), old.deadline))
 }
 
 /// Asks the operator for confirmation. Returns false in a script, or if there is no terminal.

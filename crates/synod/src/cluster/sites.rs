@@ -73,7 +73,7 @@ fn print_placement(cluster: &Cluster, placement: &Placement, output: Format) {
 /// reported, it is taken from the cluster file. If nothing is reported at all, both sites and
 /// priorities come from the file.
 pub(super) async fn known_placement(invocation: &Invocation, cluster: &Cluster) -> Placement {
-    let file = &invocation.settings.placement;
+    let file = &invocation.cluster.settings.placement;
     let Some(reported) = synod_operator::placement(cluster).await else { return file.clone() };
     let location =
         |(node, _)| (node, reported.location(node).or(&Location::new(file.site(node).cloned(), None)));

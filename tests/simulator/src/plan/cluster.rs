@@ -45,6 +45,8 @@ pub(super) fn draw(random: &mut Random) -> Cluster {
         tuning: draw_tuning(random),
         retired: Vec::new(),
         gateway_tls: None,
+        settings: Default::default(),
+        identity: Default::default(),
         protection: if random.happens(400) { Protection::Tls("keys".into()) } else { Protection::OwnHost },
     }
 }

@@ -33,7 +33,7 @@ fn start_as_before(members: &[Etcd]) -> Cluster {
         let own = cluster.nodes().filter(|(node, _)| index_of(*node) == index);
         let roles = own.map(|(node, listen)| role_plan(node, listen, &member.directory()));
         let mut plan = server_plan(cluster.clone(), roles, member.engine, Some(member.address()));
-        plan.settings.initial_cluster_version = ClusterVersion::V3;
+        plan.cluster.settings.initial_cluster_version = ClusterVersion::V3;
         plan.gateway_settings.name = Some(member.name.clone());
         plan.gateway_settings.peer_urls = vec![member.peer_url()];
         member.serve(plan);

@@ -140,7 +140,6 @@ pub(super) fn server_plan(
 ) -> ServerPlan {
     ServerPlan {
         cluster,
-        settings: Default::default(),
         roles: Vec::from_iter(roles),
         engine,
         gateway,
@@ -151,7 +150,7 @@ pub(super) fn server_plan(
 
 /// Opens one role, as its daemon does.
 pub(super) fn open_daemon(cluster: &Cluster, role: RolePlan, engine: Engine) -> Result<Service, Failure> {
-    let setup = Setup::embedded(role.node, cluster.clone(), Default::default(), role.listen);
+    let setup = Setup::embedded(role.node, cluster.clone(), role.listen);
     match role.node {
         NodeId::Acceptor(_) => synod_acceptor::daemon::open(setup, &role.directory),
         NodeId::Proposer(id) => {

@@ -416,7 +416,7 @@ impl World {
             self.pool.start(&new);
             let file = self.pool.file(PRODUCTION, &[survivor]);
             let client = Client::connect(file.clone(), Options { deadline: PATIENT });
-            rescue.restore(&client, &Default::default(), |_| {}).await.unwrap();
+            rescue.restore(&client, |_| {}).await.unwrap();
         }
         let who = format!("{}+", self.who);
         self.name(&new, &who).await;

@@ -60,7 +60,7 @@ fn a7_logins_hold_at_the_peer_port_and_a_members_key_counts_until_its_removal() 
         timeout(30 * SECOND, watch.next()).await.expect("its watch is told").unwrap_err();
         for number in [1, 9] {
             let mut guessed = bare_file(first);
-            guessed.set_member_key(KeySource::Own(MemberKey { number, secret: 7 }));
+            guessed.identity.set_member_key(KeySource::Own(MemberKey { number, secret: 7 }));
             assert!(!reads(&client(guessed)).await, "A7: a wrong key counts");
         }
 
@@ -122,7 +122,7 @@ fn a7_a_replaced_key_loses_its_open_connections() {
         found(&all, "").await;
         switch_logins_on(&all[0]).await;
         let mut old = bare_file(&all[0]);
-        old.set_member_key(KeySource::Own(all[0].file().member_key().unwrap()));
+        old.identity.set_member_key(KeySource::Own(all[0].file().identity.member_key().unwrap()));
         sleep(2 * SECOND).await;
         all[0].kill();
         let holder = client(old);

@@ -82,7 +82,7 @@ fn the_advised_recovery_rescues_a_cluster_that_has_lost_most_disks() {
         }
         fleet.start_stopped();
         sleep(Duration::from_secs(1)).await;
-        rescue.restore(&fleet.client(), &Default::default(), |_| {}).await.unwrap();
+        rescue.restore(&fleet.client(), |_| {}).await.unwrap();
         assert_key_is_kept(&fleet).await;
     });
 }

@@ -168,7 +168,7 @@ impl Fleet {
                 .await
                 .unwrap();
         }
-        self.file = current_cluster(&self.file).await.with_attachment(None);
+        self.file = synod_link::Scope::AnyCluster.attached_to(&current_cluster(&self.file).await);
     }
 
     /// Removes the first member of each role.
@@ -184,7 +184,7 @@ impl Fleet {
             self.kill(0);
             self.processes.remove(0);
         }
-        self.file = current_cluster(&self.file).await.with_attachment(None);
+        self.file = synod_link::Scope::AnyCluster.attached_to(&current_cluster(&self.file).await);
     }
 
     pub(super) fn etcd(&self, number: u16) -> &Etcd {

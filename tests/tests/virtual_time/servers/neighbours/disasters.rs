@@ -110,7 +110,7 @@ impl World {
                 self.start_members().await;
                 let rescue =
                     synod_recovery::examine(&self.file(), &[backup.into()], Default::default()).await;
-                rescue.unwrap().restore(&self.operator(), &Default::default(), |_| {}).await.unwrap();
+                rescue.unwrap().restore(&self.operator(), |_| {}).await.unwrap();
                 self.rename().await;
             }
         }

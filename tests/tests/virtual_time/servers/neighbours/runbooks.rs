@@ -188,7 +188,7 @@ impl World {
             let rescue =
                 synod_recovery::examine(&file, &[survivor.directory], Default::default()).await.unwrap();
             self.start_members().await;
-            rescue.restore(&self.operator(), &Default::default(), |_| {}).await.unwrap();
+            rescue.restore(&self.operator(), |_| {}).await.unwrap();
             self.rename().await;
         }
     }

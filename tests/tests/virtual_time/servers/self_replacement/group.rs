@@ -64,11 +64,10 @@ fn peer_address(member: &Etcd) -> String {
     format!("{}:2380", member.host.address())
 }
 
-fn cluster_file(head: &str, members: &[Etcd]) -> (Cluster, Settings) {
+fn cluster_file(head: &str, members: &[Etcd]) -> Cluster {
     let size = members.len() as u16;
     let text = format!("{head}{}", tables((size, size, size), |node| peer_address(&members[index_of(node)])));
-    let file = Cluster { protection: Protection::Insecure, ..Cluster::parse(&text, &[]).unwrap() };
-    (file, Settings::parse(&text).unwrap())
+    Cluster { protection: Protection::Insecure, ..Cluster::parse(&text, &[]).unwrap() }
 }
 
 impl Group {
@@ -85,7 +84,7 @@ impl Group {
             "name = 'x'\n[settings]\nheal_after = '{heal_after}'\ninitial_cluster_version = {version}\n\
              [tuning]\nsegment_bytes = 65536\n"
         );
-        let (file, _) = cluster_file(&head, &members[..count]);
+        let file = cluster_file(&head, &members[..count]);
         Group { mode, count, founders: count, members, heal_after, head, file, writes: 0.into() }
     }
 
@@ -161,9 +160,9 @@ impl Group {
         }
 
         let roles = roles(identity).map(|node| role_plan(node, "0.0.0.0:2380", &self.home(index)));
-        let (cluster, settings) = cluster_file(&self.head, &self.members[..self.founders.max(identity + 1)]);
+        let cluster = cluster_file(&self.head, &self.members[..self.founders.max(identity + 1)]);
         let plan = server_plan(cluster, roles, member.engine, Some(member.address()));
-        member.serve(ServerPlan { settings, is_new_cluster: identity < self.founders, ..plan });
+        member.serve(ServerPlan { is_new_cluster: identity < self.founders, ..plan });
     }
 
     pub(super) fn kill(&self, index: usize) {
