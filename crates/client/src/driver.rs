@@ -246,7 +246,7 @@ impl Driver {
                 if self.waits_for_progress && matches!(request, QueryRequest::Look(_)) {
                     options.progress_timeout = Some(deadline);
                 }
-                self.session.begin_query(reply_to, request, options, now + deadline);
+                self.session.query(reply_to, request, options, now + deadline);
             }
             // `Watch::after` has made the query needless.
             Request::StartWatch(reply_to, _) if reply_to.is_closed() => {}

@@ -51,7 +51,7 @@ pub use effect::Effect;
 use effect::Effects;
 use lifecycle::Lifecycle;
 use queries::Queries;
-pub(crate) use queries::QueryOptions;
+pub use queries::QueryOptions;
 pub use queries::QueryRequest;
 use reads::Reads;
 use routing::{Failover, Router};
@@ -171,18 +171,7 @@ impl<T> Session<T> {
 
     /// Begins a range query that must end before `deadline`, or a watch, which has no deadline.
     /// The session overwrites the request's `id`.
-    pub fn query(&mut self, reply_to: T, request: QueryRequest, deadline: Duration) {
-        self.begin_query(reply_to, request, QueryOptions::default(), deadline);
-    }
-
-    /// Like [`Session::query`], with options.
-    pub(crate) fn begin_query(
-        &mut self,
-        reply_to: T,
-        request: QueryRequest,
-        options: QueryOptions,
-        deadline: Duration,
-    ) {
+    pub fn query(&mut self, reply_to: T, request: QueryRequest, options: QueryOptions, deadline: Duration) {
         if let Some(failure) = self.early_failure(Ok(())) {
             return self.effects.fail(reply_to, failure);
         }

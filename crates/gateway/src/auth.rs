@@ -14,7 +14,7 @@ use crate::api::authpb::Permission;
 use crate::api::authpb::permission::Type;
 use crate::api::etcdserverpb as api;
 use crate::api::etcdserverpb::ResponseHeader;
-use crate::authentication::password::{self, UserAdd, UserChangePassword};
+use crate::authentication::password;
 use crate::authentication::{TokenPolicy, token};
 use crate::context::CallContext;
 use crate::convert::{key_range, parse_enum, permission};
@@ -121,8 +121,11 @@ impl CallContext {
         Ok(api::AuthenticateResponse { header: self.header(self.current_revision().await?), token })
     }
 
-    pub(crate) async fn user_add(&self, request: UserAdd) -> Result<api::AuthUserAddResponse, EtcdError> {
-        let UserAdd { name: user, password, options, hashed_password } = request;
+    pub(crate) async fn user_add(
+        &self,
+        request: api::AuthUserAddRequest,
+    ) -> Result<api::AuthUserAddResponse, EtcdError> {
+        let api::AuthUserAddRequest { name: user, password, options, hashed_password } = request;
         let plaintext = password.clone();
         let password = match options.is_some_and(|options| options.no_password) {
             true => None,
@@ -165,9 +168,9 @@ impl CallContext {
 
     pub(crate) async fn user_change_password(
         &self,
-        request: UserChangePassword,
+        request: api::AuthUserChangePasswordRequest,
     ) -> Result<api::AuthUserChangePasswordResponse, EtcdError> {
-        let UserChangePassword { name: user, password: plaintext, hashed_password } = request;
+        let api::AuthUserChangePasswordRequest { name: user, password: plaintext, hashed_password } = request;
         // As in etcd, a change without a password leaves the user unable to log in.
         let password = if plaintext.is_empty() && hashed_password.is_empty() {
             None

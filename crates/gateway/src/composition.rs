@@ -15,11 +15,10 @@ pub use synod_member::from_file::{ServerFlags, check_roles, plaintext_address};
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
 use synod_member::member_list::Entry;
 use synod_protocol::Cluster;
-use synod_protocol::cluster::{Protection, Settings};
+use synod_protocol::cluster::Protection;
 
 use crate::authentication::TokenConfig;
 use crate::membership::entry_of;
-use crate::server::rules::PortPlan;
 use crate::server::{ListenConfig, Server};
 
 /// The roles and the gateway that a server runs, with their settings.
@@ -101,10 +100,7 @@ pub fn serve_found_roles(
 fn with_ports(plan: ServerPlan) -> from_file::ServerPlan {
     let ServerPlan { cluster, roles, engine, gateway, gateway_settings, is_new_cluster } = plan;
     let host_whitelist = gateway_settings.host_whitelist.clone();
-    let clients = gateway.map(|address| {
-        Box::new(OnePort { address, settings: gateway_settings, memory_bytes: cluster.settings.memory_bytes })
-            as _
-    });
+    let clients = gateway.map(|address| Box::new(OnePort { address, settings: gateway_settings }) as _);
     from_file::ServerPlan { cluster, roles, engine, clients, host_whitelist, is_new_cluster }
 }
 
@@ -113,8 +109,6 @@ fn with_ports(plan: ServerPlan) -> from_file::ServerPlan {
 struct OnePort {
     address: String,
     settings: crate::settings::Settings,
-    /// The cluster file's `memory_bytes` setting.
-    memory_bytes: Option<u64>,
 }
 
 impl ClientPorts for OnePort {
@@ -126,25 +120,23 @@ impl ClientPorts for OnePort {
             port.cluster.gateway_tls = None;
         }
 
-        Box::pin(open(vec![port.into()], &self.settings, TokenConfig::default(), self.memory_bytes, beside))
+        Box::pin(open(vec![port], &self.settings, TokenConfig::default(), beside))
     }
 }
 
 /// Opens the ports of a gateway that runs inside a server.
 pub(crate) async fn open(
-    ports: Vec<PortPlan>,
+    ports: Vec<ListenConfig>,
     settings: &crate::settings::Settings,
     tokens: TokenConfig,
-    memory_bytes: Option<u64>,
     beside: Beside,
 ) -> Result<Box<dyn Gateway>> {
-    let all = Vec::from_iter(ports.iter().map(|port| port.config.address.as_str())).join(", ");
+    let all = Vec::from_iter(ports.iter().map(|port| port.address.as_str())).join(", ");
     let server = Server::bind_beside(
         &beside.cluster,
         ports,
         settings.clone(),
         tokens,
-        memory_bytes,
         Some(beside.probes),
         beside.registry,
     )

@@ -25,7 +25,6 @@ use anyhow::{Context, Result, bail, ensure};
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Refusal, Revision};
 use synod_console::println;
 use synod_operator::restore::{FirstCopy, RestoreError};
-use synod_protocol::cluster::Settings;
 use synod_protocol::command::AdminCommand;
 use synod_protocol::{Cluster, ClusterVersion};
 use tokio::time::{sleep, timeout};

@@ -61,7 +61,7 @@ impl MemberConfig {
         let mut member = member::MemberConfig::read(arguments, variables)?;
         member.warnings.extend(ports::rules(&member.flags).1);
         let ports = ports::ports(&member.flags, &Cluster::example((1, 1, 1), ""), Path::new(""))?;
-        let has_tls = ports.iter().any(|port| port.config.cluster.gateway_tls.is_some());
+        let has_tls = ports.iter().any(|port| port.cluster.gateway_tls.is_some());
         let client_certificates = has_tls.then(|| certificates::for_clients(&member.flags)).transpose()?;
         let sources = Sources { arguments: arguments.into(), variables: variables.clone() };
         Ok(MemberConfig { gateway: ports::settings(&member.flags)?, member, client_certificates, sources })
@@ -209,14 +209,14 @@ impl ClientPorts for FlagPorts {
             let (keys, probes) = &mut *self.starting.lock().await;
             *keys = home.join(CLIENT_TLS_DIR);
             let ports = ports::ports(&self.flags, &Cluster::example((1, 1, 1), ""), keys)?;
-            if let Some(port) = ports.iter().find(|port| port.config.cluster.gateway_tls.is_some()) {
+            if let Some(port) = ports.iter().find(|port| port.cluster.gateway_tls.is_some()) {
                 certificates::install_for_clients(&self.flags, keys)?;
-                check_gateway_credentials(&port.config.cluster)
+                check_gateway_credentials(&port.cluster)
                     .context("can't use the certificates for client connections")?;
             }
             probes.close().await;
-            for port in ports.into_iter().filter(|port| port.config.only_health) {
-                let context = format!("cannot listen for health checks on {}", port.config.address);
+            for port in ports.into_iter().filter(|port| port.only_health) {
+                let context = format!("cannot listen for health checks on {}", port.address);
                 probes.listen(port, why).await.context(context)?;
             }
             Ok(())
@@ -229,7 +229,7 @@ impl ClientPorts for FlagPorts {
             let ports = ports::ports(&self.flags, &beside.cluster, keys)?;
             ports::warn_of_caps(&self.flags, &beside.cluster);
             probes.close().await;
-            composition::open(ports, &self.settings, ports::tokens(&self.flags), None, beside).await
+            composition::open(ports, &self.settings, ports::tokens(&self.flags), beside).await
         })
     }
 }

@@ -189,11 +189,12 @@ async fn run(flags: Flags) -> Result<()> {
              address)"
         );
         let cluster = Cluster { protection: Protection::Insecure, gateway_tls: None, ..cluster.clone() };
-        ports.push(ListenConfig { address, cluster, only_health: true });
+        let mut port = ListenConfig::new(&cluster, &address);
+        port.only_health = true;
+        ports.push(port);
     }
 
-    let server =
-        Server::bind_in_memory_limit(&cluster, ports, flags.settings, cluster.settings.memory_bytes).await;
+    let server = Server::bind(&cluster, ports, flags.settings).await;
     let server = server.context(failure)?;
 
     log::announce(server.invitation());

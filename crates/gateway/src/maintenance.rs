@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{join, try_join};
-use prost::Message;
 use synod_client::{At, CallError, Consistency, Failure, KeyRange, Refusal, Slot};
 use tokio::time::timeout;
 use tonic::Status;
@@ -26,21 +25,12 @@ use crate::api::etcdserverpb::{
 use crate::context::{Audience, CallContext};
 use crate::convert::{etcd_revision, parse_enum, parse_revision, to_i64};
 use crate::error::EtcdError;
-use crate::grpc::WithTail;
 use crate::membership::condition::Condition;
 use crate::version::{CLUSTER_VERSION, VERSION};
 
 /// How long Alarm and Status requests wait for their reads during a CORRUPT alarm. That alarm means
 /// that the learners' states have diverged.
 const DIVERGED_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// An additional field of [`StatusResponse`]. Adding the field to that public struct would break
-/// the crate's API, so the field is encoded separately and appended to the response.
-#[derive(Message)]
-struct StatusQuota {
-    #[prost(int64, tag = "12")]
-    db_size_quota: i64,
-}
 
 impl CallContext {
     pub(crate) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, EtcdError> {
@@ -87,10 +77,7 @@ impl CallContext {
         reads.await.map(Some)
     }
 
-    pub(crate) async fn status(
-        &self,
-        StatusRequest {}: StatusRequest,
-    ) -> Result<WithTail<StatusResponse>, EtcdError> {
+    pub(crate) async fn status(&self, StatusRequest {}: StatusRequest) -> Result<StatusResponse, EtcdError> {
         let (status, condition) =
             join(self.unless_all_diverged(self.status_of_cluster()), Condition::of(&self.membership)).await;
         let mut status = status?.unwrap_or_else(|| StatusResponse {
@@ -106,8 +93,8 @@ impl CallContext {
         );
         status.errors.extend(condition.defects);
 
-        let quota = StatusQuota { db_size_quota: to_i64(self.membership.poller().quota_bytes()) };
-        Ok(WithTail { head: status, tail: quota.encode_to_vec().into() })
+        status.db_size_quota = to_i64(self.membership.poller().quota_bytes());
+        Ok(status)
     }
 
     async fn status_of_cluster(&self) -> Result<StatusResponse, EtcdError> {
@@ -131,6 +118,8 @@ impl CallContext {
         }
 
         Ok(StatusResponse {
+            // `status` fills this in.
+            db_size_quota: 0,
             header: self.header(revision),
             errors,
             storage_version: CLUSTER_VERSION.into(),

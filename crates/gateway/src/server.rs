@@ -56,7 +56,7 @@ use crate::metrics::{self, Exporter};
 use crate::server::client_pool::ClientPool;
 use crate::server::connection_memory::{ConnectionMemory, OpenConnection};
 use crate::server::port::{Port, Socket};
-use crate::server::rules::PortPlan;
+pub use crate::server::rules::ListenConfig;
 use crate::server::write_buffer::Unsent;
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 
@@ -82,28 +82,8 @@ pub fn ready_message(addresses: &[String]) -> String {
     format!("ready to serve client requests: etcdctl --endpoints {} put hello world", addresses.join(","))
 }
 
-/// One address on which a gateway listens, and what it serves there.
-#[derive(Debug)]
-pub struct ListenConfig {
-    /// `HOST:PORT`; `:PORT` for every interface, with IPv4 and IPv6; or a `unix://` or `unixs://`
-    /// URL.
-    pub address: String,
-    /// The cluster configuration. Its settings `protection` and `gateway_tls` determine how clients
-    /// connect to this port.
-    pub cluster: Cluster,
-    /// Whether the port serves only health checks and metrics.
-    pub only_health: bool,
-}
-
-impl ListenConfig {
-    /// Configures a port that serves the whole API, with the TLS settings of the cluster file.
-    pub fn new(cluster: &Cluster, address: &str) -> ListenConfig {
-        ListenConfig { address: address.into(), cluster: cluster.clone(), only_health: false }
-    }
-}
-
 /// An accepted connection and the configuration of its port, as sent to a worker.
-type Accepted = (Socket, Arc<PortPlan>, Option<OpenConnection>);
+type Accepted = (Socket, Arc<ListenConfig>, Option<OpenConnection>);
 
 /// A running gateway: the ports to which etcd clients connect, and the threads that serve them.
 #[derive(Debug)]
@@ -116,7 +96,7 @@ pub struct Server {
     has_tls: bool,
     /// While this exists, the certificate is checked against the advertised URLs.
     _advertised_hosts: Option<Arc<AdvertisedHosts>>,
-    listeners: Mutex<Vec<(Port, Arc<PortPlan>)>>,
+    listeners: Mutex<Vec<(Port, Arc<ListenConfig>)>>,
     membership: Arc<Membership>,
     memory: MemoryGauge,
     /// The tasks that poll the cluster and the memory.
@@ -130,60 +110,23 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens on one address, with the default settings.
-    ///
-    /// # Errors
-    /// If the address is in use, or a thread can't be started.
-    pub async fn bind(cluster: &Cluster, address: &str) -> io::Result<Server> {
-        Server::bind_with(cluster, vec![ListenConfig::new(cluster, address)], Settings::default()).await
-    }
-
     /// Listens on one or more ports, with the given settings.
     ///
     /// # Errors
-    /// As [`Server::bind`].
-    pub async fn bind_with(
-        cluster: &Cluster,
-        ports: Vec<ListenConfig>,
-        settings: Settings,
-    ) -> io::Result<Server> {
-        Server::bind_in_memory_limit(cluster, ports, settings, None).await
+    /// If an address is in use, or a thread can't be started.
+    pub async fn bind(cluster: &Cluster, ports: Vec<ListenConfig>, settings: Settings) -> io::Result<Server> {
+        Server::bind_beside(&ScopedCluster::of(cluster), ports, settings, TokenConfig::default(), None, None)
+            .await
     }
 
-    /// Like [`Server::bind_with`], but with the process's memory limit, from the cluster file's
-    /// setting `memory_bytes`. If it is `None`, the limit is detected.
-    ///
-    /// # Errors
-    /// As [`Server::bind`].
-    #[doc(hidden)]
-    pub async fn bind_in_memory_limit(
-        cluster: &Cluster,
-        ports: Vec<ListenConfig>,
-        settings: Settings,
-        memory_bytes: Option<u64>,
-    ) -> io::Result<Server> {
-        let ports = ports.into_iter().map(Into::into).collect();
-        Server::bind_beside(
-            &ScopedCluster::of(cluster),
-            ports,
-            settings,
-            TokenConfig::default(),
-            memory_bytes,
-            None,
-            None,
-        )
-        .await
-    }
-
-    /// Like [`Server::bind_with`], with the extra arguments for a gateway inside a `synod-server`.
+    /// Like [`Server::bind`], with the extra arguments for a gateway inside a `synod-server`.
     /// `probes` gives access to the health and metrics of the server's roles. `registry` is the
     /// member list of a cluster in etcd mode.
     pub(crate) async fn bind_beside(
         cluster: &ScopedCluster,
-        ports: Vec<PortPlan>,
+        ports: Vec<ListenConfig>,
         mut settings: Settings,
         tokens: TokenConfig,
-        memory_bytes: Option<u64>,
         probes: Option<Probes>,
         registry: Option<Arc<Registry>>,
     ) -> io::Result<Server> {
@@ -192,15 +135,15 @@ impl Server {
 
         let mut listeners = Vec::new();
         for port in ports {
-            settings.host_whitelist.push(port.config.address.clone());
+            settings.host_whitelist.push(port.address.clone());
             listeners.push((Port::bind(&port).await?, Arc::new(port)));
         }
 
         // The first port provides the address under which the gateway advertises itself.
         let (first, port) =
             listeners.first().ok_or_else(|| io::Error::other("no client address to listen on"))?;
-        let announced = |listener: &Port, port: &PortPlan| {
-            listener.bound().map_or_else(|| port.config.address.clone(), |bound| bound.to_string())
+        let announced = |listener: &Port, port: &ListenConfig| {
+            listener.bound().map_or_else(|| port.address.clone(), |bound| bound.to_string())
         };
         let address = announced(first, port);
         if first.bound().is_none() && settings.advertise_client_urls.is_empty() {
@@ -208,8 +151,8 @@ impl Server {
         }
         let bound = first.bound().unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
 
-        let port = FirstPort { scheme: scheme(&port.config.cluster), typed: &port.config.address, bound };
-        let memory = match memory_bytes {
+        let port = FirstPort { scheme: scheme(&port.cluster), typed: &port.address, bound };
+        let memory = match cluster.settings.memory_bytes {
             given if host::is_virtual() => MemoryGauge::unmeasured(given),
             Some(given) => MemoryGauge::new(Some(given)),
             None => MemoryGauge::of_tool(),
@@ -228,14 +171,14 @@ impl Server {
         let is_listed =
             |url: &String| cluster.gateways.iter().any(|entry| *url == format!("https://{entry}"));
         let is_configured = has_own_urls || urls.iter().any(is_listed);
-        let register = |(_, port): &(Port, Arc<PortPlan>)| {
-            AdvertisedHosts::register(&port.config.cluster, urls, is_configured)
+        let register = |(_, port): &(Port, Arc<ListenConfig>)| {
+            AdvertisedHosts::register(&port.cluster, urls, is_configured)
         };
         let advertised_hosts = listeners.iter().find_map(register);
 
         let (poller, workers, threads) = Default::default();
-        let open = listeners.iter().filter(|(_, port)| !port.config.only_health);
-        let has_tls = open.clone().any(|(_, port)| scheme(&port.config.cluster) == "https");
+        let open = listeners.iter().filter(|(_, port)| !port.only_health);
+        let has_tls = open.clone().any(|(_, port)| scheme(&port.cluster) == "https");
         let addresses = open.map(|(listener, port)| announced(listener, port)).collect();
         let mut server = Server {
             address,
@@ -299,7 +242,7 @@ impl Server {
         join(self.accept_all(queue), self.admit_all(waiting)).await.0
     }
 
-    async fn accept_all(&self, queue: mpsc::UnboundedSender<(Socket, Arc<PortPlan>)>) -> Infallible {
+    async fn accept_all(&self, queue: mpsc::UnboundedSender<(Socket, Arc<ListenConfig>)>) -> Infallible {
         let mut next_log_at = Instant::now();
         loop {
             // The sends can't fail, because the receivers outlive this loop.
@@ -307,7 +250,7 @@ impl Server {
             match accepted {
                 Ok(socket) if !socket.is_admitted() => log_refusal(file_limit::TOO_MANY, &mut next_log_at),
                 // A member that refused its probes would be restarted, although it serves.
-                Ok(socket) if port.config.only_health => _ = self.workers[0].send((socket, port, None)),
+                Ok(socket) if port.only_health => _ = self.workers[0].send((socket, port, None)),
                 Ok(socket) => _ = queue.send((socket, port)),
                 Err(error) => {
                     log_refusal(&error.to_string(), &mut next_log_at);
@@ -318,7 +261,7 @@ impl Server {
     }
 
     /// Distributes the waiting connections to the workers, as far as the memory allows.
-    async fn admit_all(&self, mut waiting: mpsc::UnboundedReceiver<(Socket, Arc<PortPlan>)>) {
+    async fn admit_all(&self, mut waiting: mpsc::UnboundedReceiver<(Socket, Arc<ListenConfig>)>) {
         let mut memory = ConnectionMemory::new(self.memory.usage().limit_bytes);
         let mut next_log_at = Instant::now();
 
@@ -358,7 +301,7 @@ impl Server {
         self.draining.closed().await;
     }
 
-    async fn accept(&self) -> (io::Result<Socket>, Arc<PortPlan>) {
+    async fn accept(&self) -> (io::Result<Socket>, Arc<ListenConfig>) {
         let mut listeners = self.listeners.lock().await;
         let (accepted, index, _) =
             select_all(listeners.iter_mut().map(|(listener, _)| Box::pin(listener.accept()))).await;

@@ -88,7 +88,7 @@ impl LeaseExpiry {
         effects: &mut Out,
     ) {
         self.is_timer_set = false;
-        let disk_delay_ms = state.config.tuning.times.disk_delay_ms();
+        let disk_delay_ms = state.config.tuning.times.disk_delay_ms;
         if !self.outage.tick_counts(state.leader().is_some(), disk_delay_ms, &mut self.ages) {
             return;
         }

@@ -19,7 +19,6 @@ use synod_link::host;
 use synod_operator::ScopedCluster;
 use synod_proposer::{Config, Proposer};
 use synod_protocol::NodeId;
-use synod_protocol::cluster::Settings;
 use synod_protocol::role::NothingToPersist;
 use tracing::info;
 

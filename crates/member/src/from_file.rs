@@ -15,7 +15,6 @@ use anyhow::Result;
 use futures::future::{OptionFuture, join_all};
 use synod_link::{Affiliation, Scope};
 use synod_operator::ScopedCluster;
-use synod_protocol::cluster::Settings;
 use synod_protocol::{ClientId, Cluster, NodeId};
 use tokio::time::sleep;
 use tracing::{info, warn};

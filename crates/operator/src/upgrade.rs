@@ -37,7 +37,7 @@ pub enum UpgradeError {
     )]
     Blocked(String),
     /// A test write before the upgrade has failed.
-    #[error("the cluster version was not changed, because a test write failed: {0}")]
+    #[error("the cluster version was not changed, because a test write failed: {}", describe(.0))]
     Unavailable(CallError),
     /// The upgrade may have begun, and hasn't finished.
     #[error(
@@ -45,6 +45,15 @@ pub enum UpgradeError {
          hint: run this command again, and don't start an older release"
     )]
     Unfinished(String),
+}
+
+/// Words a failed request for an operator. The client's own text for an unknown outcome advises a
+/// Rust function.
+fn describe(error: &CallError) -> String {
+    match error {
+        CallError::Unknown => "the request timed out, and its outcome is unknown".into(),
+        error => error.to_string(),
+    }
 }
 
 /// Raises the cluster version to the newest one that this release supports, and returns the
@@ -117,7 +126,7 @@ async fn confirm(client: &Client, version: ClusterVersion, timeout: Duration) ->
             Err(CallError::Failed(Failure::Refused(Refusal::Unsound))) if Instant::now() < deadline => {
                 sleep(POLL_INTERVAL).await
             }
-            done => return done.map_err(|error| UpgradeError::Unfinished(error.to_string())),
+            done => return done.map_err(|error| UpgradeError::Unfinished(describe(&error))),
         }
     }
 }

@@ -433,7 +433,7 @@ impl Network {
     /// What slow disks add to a quorum's votes. The host tells each client with its pongs.
     #[doc(hidden)]
     pub fn disk_delay(&self) -> Duration {
-        Duration::from_millis(self.times.disk_delay_ms())
+        Duration::from_millis(self.times.disk_delay_ms)
     }
 
     /// What this acceptor's latest sync took; zero unless it was slow.

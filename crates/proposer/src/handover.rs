@@ -411,7 +411,7 @@ impl Handover {
     fn await_successor(&self, to: ProposerId, situation: &Situation, effects: &mut Out) {
         // The successor's note and its Prepare may each be delayed by the acceptors' slow disks.
         let timeout_ms = situation.times.patience_ms()
-            + situation.times.disk_delay_ms()
+            + situation.times.disk_delay_ms
             + 2 * self.distance_ms(to, situation);
         effects.set_timer(Timer::Handover, Delay::exactly(timeout_ms));
     }

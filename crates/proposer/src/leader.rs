@@ -49,7 +49,7 @@ use crate::truncation::{Truncation, TruncationInput};
 use chosen_stream::ChosenStream;
 use healing::{Healing, HealingAction, HealingInput};
 use pipeline::Pipeline;
-use quorum_check::{QuorumCheck, StepDownReason};
+use quorum_check::{NoQuorum, QuorumCheck};
 use thrifty::{Deferred, Thrifty};
 
 /// The reply to a learner's subscription includes chosen values only if their total size is below
@@ -60,9 +60,6 @@ const MAX_REPEATED_BYTES: u64 = 16 << 10;
 /// The leader of a ballot that has completed Phase 1.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leader {
-    /// The ballot. The pipeline has its own copy for the Accepts, so changing this field doesn't
-    /// change their ballot.
-    pub ballot: Ballot,
     /// Phase 2: the queue of commands, the slots in flight, and the chosen prefix.
     pub pipeline: Pipeline,
     /// Catch-up of acceptors that missed slots.
@@ -93,8 +90,7 @@ impl Leader {
         let (chosen, floor) = (inheritance.chosen, inheritance.floor);
         let reconfig = Reconfiguration::new(ballot, rosters, chosen, inheritance.next.previous());
         Leader {
-            ballot,
-            pipeline: Pipeline::of_ballot(ballot, inheritance),
+            pipeline: Pipeline::new(ballot, inheritance),
             healing: Healing::default(),
             thrifty: Thrifty::new(reconfig.rosters(), [], tuning),
             progress: ProgressTracker::new(positions),
@@ -109,13 +105,19 @@ impl Leader {
 
     /// Logs that this proposer leads.
     pub fn log_elected(&self) {
-        info!(ballot = %self.ballot, chosen = %self.pipeline.chosen(), "became the leader");
+        info!(ballot = %self.ballot(), chosen = %self.pipeline.chosen(), "became the leader");
+    }
+
+    /// The ballot that it leads.
+    #[inline]
+    pub fn ballot(&self) -> Ballot {
+        self.pipeline.ballot()
     }
 
     /// Resumes leading in the same ballot, after this leader had stepped down for lack of a quorum.
     /// Stepping down cancelled the leader's timers, so the state that tracks them is reset.
     pub(crate) fn resume(&mut self, tuning: &Tuning, effects: &mut Out) {
-        info!(ballot = %self.ballot, "a quorum of acceptors answers again; resuming as the leader");
+        info!(ballot = %self.ballot(), "a quorum of acceptors answers again; resuming as the leader");
         self.progress.restart_periods();
         self.quorum_check = QuorumCheck::default();
         self.is_flush_timer_set = false;
@@ -240,7 +242,7 @@ impl Leader {
             if entries.is_empty() {
                 continue;
             }
-            debug!(ballot = %self.ballot, %acceptor, slots = entries.len(), "resending Accept messages");
+            debug!(ballot = %self.ballot(), %acceptor, slots = entries.len(), "resending Accept messages");
             self.send_accept(acceptor, entries, effects);
         }
         self.broadcast_rosters(effects);
@@ -331,7 +333,7 @@ impl Leader {
     /// A message for a learner, with the chosen values from `first` on that are still in memory.
     pub fn chosen_from(&self, first: Slot, max_bytes: u64) -> Chosen {
         let mut chosen = Chosen {
-            ballot: self.ballot,
+            ballot: self.ballot(),
             prefix: self.pipeline.chosen(),
             first,
             values: self.pipeline.retained_run(first, max_bytes),
@@ -405,7 +407,7 @@ impl Leader {
             // out before it votes.
             if !positions.is_empty() {
                 let positions = positions.clone();
-                effects.send(acceptor, ToAcceptor::Reached { ballot: self.ballot, positions });
+                effects.send(acceptor, ToAcceptor::Reached { ballot: self.ballot(), positions });
             }
             self.send_accept(acceptor, Vec::new(), effects);
         }
@@ -421,17 +423,9 @@ impl Leader {
     /// Handles [`Timer::Check`]. A quorum of acceptors must reply in each *period*, which lasts
     /// about an election timeout. If a period has ended, checks that a quorum has replied.
     ///
-    /// `has_learner` says whether a member learner is subscribed. The check also fails if it is
-    /// false for several periods in a row. To lead even without a learner, always pass true.
-    ///
     /// # Errors
     /// If the leader should step down.
-    pub fn check_quorum(
-        &mut self,
-        has_learner: bool,
-        tuning: &Tuning,
-        effects: &mut Out,
-    ) -> Result<(), StepDownReason> {
+    pub fn check_quorum(&mut self, tuning: &Tuning, effects: &mut Out) -> Result<(), NoQuorum> {
         if self.quorum_check.continue_period(effects) {
             return Ok(());
         }
@@ -446,7 +440,10 @@ impl Leader {
             }
         }
 
-        self.quorum_check.check(rosters.is_phase2(&voters), has_learner)?;
+        if !rosters.is_phase2(&voters) {
+            return Err(NoQuorum);
+        }
+
         self.quorum_check.start_period(&self.progress, tuning.times, effects);
         self.progress.refresh_free_space(rosters);
         Ok(())
@@ -481,7 +478,7 @@ impl Leader {
         for action in self.healing.tick(&active, input) {
             match action {
                 HealingAction::Send(acceptor, run) => {
-                    debug!(ballot = %self.ballot, %acceptor, slots = run.len(), "sending missed slots to an acceptor");
+                    debug!(ballot = %self.ballot(), %acceptor, slots = run.len(), "sending missed slots to an acceptor");
                     let entries = run.into_iter().map(|(slot, value)| Entry { slot, value }).collect();
                     self.send_accept(acceptor, entries, effects);
                 }
@@ -517,10 +514,10 @@ impl Leader {
         let floor = self.highest_floor();
         let excluded = self.corrupt_holders().cloned().unwrap_or_default();
         if excluded.is_empty() {
-            warn!(ballot = %self.ballot, %floor, "acceptors have truncated slots that this leader needs; running Phase 1 again");
+            warn!(ballot = %self.ballot(), %floor, "acceptors have truncated slots that this leader needs; running Phase 1 again");
         } else {
             let corrupt = Vec::from_iter(excluded.iter().map(AcceptorId::to_string)).join(",");
-            warn!(ballot = %self.ballot, %corrupt, "the acceptors that store a chosen value can't read it; running Phase 1 again to recover it from the other acceptors' votes");
+            warn!(ballot = %self.ballot(), %corrupt, "the acceptors that store a chosen value can't read it; running Phase 1 again to recover it from the other acceptors' votes");
         }
         Rerun { floor, excluded }
     }
@@ -692,7 +689,7 @@ impl Leader {
     /// count if the acceptor has promised a higher ballot, because that acceptor would refuse to
     /// vote.
     pub(crate) fn record_presence(&mut self, voter: Voter, probe: u64, promised: Ballot) -> bool {
-        promised <= self.ballot
+        promised <= self.ballot()
             && self.reconfig.roll_call().is_some_and(|call| call.record_reply(voter, probe))
     }
 
@@ -736,7 +733,7 @@ impl Leader {
     pub(crate) fn status(&self, learners: Vec<LearnerId>) -> ProposerStatus {
         ProposerStatus {
             phase: PhaseName::Leading,
-            ballot: self.ballot,
+            ballot: self.ballot(),
             chosen: self.pipeline.chosen(),
             floor: self.floor(),
             in_flight: self.pipeline.in_flight() as u64,

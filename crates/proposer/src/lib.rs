@@ -58,7 +58,6 @@ pub use election::safe_value;
 pub use leader::Leader;
 pub use leader::healing::{Healing, HealingAction, HealingInput};
 pub use leader::pipeline::Pipeline;
-pub use leader::quorum_check::StepDownReason;
 pub use leader::thrifty::{Deferred, Thrifty};
 pub use timer::Timer;
 pub use truncation::reports::LearnerReports;
@@ -121,7 +120,7 @@ impl Proposer {
     /// If this proposer leads: its ballot, and the rosters in which it counts votes.
     pub fn leadership(&self) -> Option<(Ballot, &Rosters)> {
         match &self.phase {
-            Phase::Leading(leader) => Some((leader.ballot, leader.rosters())),
+            Phase::Leading(leader) => Some((leader.ballot(), leader.rosters())),
             Phase::PreVote(_) | Phase::Preparing(_) => None,
         }
     }
@@ -206,7 +205,7 @@ impl Proposer {
     fn on_promise(&mut self, from: AcceptorId, promise: Promise, effects: &mut Out) {
         let (ballot, times) = (promise.ballot, self.config.tuning.times);
         if let Phase::Leading(leader) = &mut self.phase
-            && leader.ballot == ballot
+            && leader.ballot() == ballot
         {
             leader.on_late_promise(&promise.positions);
         }
@@ -251,7 +250,7 @@ impl Proposer {
         let current = match &self.phase {
             Phase::PreVote(_) => None,
             Phase::Preparing(phase1) => Some(phase1.ballot),
-            Phase::Leading(leader) => Some(leader.ballot),
+            Phase::Leading(leader) => Some(leader.ballot()),
         };
         if current != Some(ballot) || promised <= ballot {
             return ignore_stale(from, "a refusal of another ballot");
@@ -299,7 +298,7 @@ impl Proposer {
         let timers = [Resend, PrepareTimeout, Heartbeat, Heal, Check, Thrifty];
         timers.into_iter().for_each(|timer| effects.cancel_timer(timer));
         if let Phase::Leading(leader) = &mut old {
-            self.election.on_step_down(leader.ballot);
+            self.election.on_step_down(leader.ballot());
             self.positions.merge(leader.collect_positions());
             let reason = ProposeRefusal::NotLeader { leader: self.election.other_leader(self.config.id) };
             self.intake.refuse_all(&mut leader.pipeline, reason, effects);
@@ -391,10 +390,10 @@ impl Proposer {
 
     fn on_accepted(&mut self, from: AcceptorId, accepted: &Accepted, effects: &mut Out) {
         match &mut self.phase {
-            Phase::Leading(leader) if leader.ballot == accepted.ballot => {
+            Phase::Leading(leader) if leader.ballot() == accepted.ballot => {
                 leader.on_accepted(from, accepted, &self.config.tuning);
                 if accepted.known.0 > leader.rosters().now.number {
-                    info!(ballot = %leader.ballot, members = accepted.known.0, "stepping down as the leader, because a newer membership is in effect");
+                    info!(ballot = %leader.ballot(), members = accepted.known.0, "stepping down as the leader, because a newer membership is in effect");
                     return self.step_down(effects);
                 }
                 leader.advance_reconfig(&self.reports, &self.subscribers, &self.config.tuning, effects);
@@ -478,8 +477,8 @@ impl Proposer {
         leader.tick_reconfig(&self.config.tuning, effects);
         self.intake.write_stall.on_check(leader, &self.subscribers, self.config.tuning.times, effects);
         // Without a learner it leads on, until a fitter proposer can take over.
-        if let Err(reason) = leader.check_quorum(true, &self.config.tuning, effects) {
-            info!(ballot = %leader.ballot, chosen = %leader.pipeline.chosen(), ?reason, "stepping down as the leader");
+        if let Err(reason) = leader.check_quorum(&self.config.tuning, effects) {
+            info!(ballot = %leader.ballot(), chosen = %leader.pipeline.chosen(), ?reason, "stepping down as the leader");
             if let Phase::Leading(leader) = self.leave_phase(effects) {
                 self.suspension = Suspension::of(leader);
             }

@@ -159,7 +159,7 @@ impl Phase {
             id: config.id,
             times: config.tuning.times,
             rosters,
-            ballot: leader.map_or(election.highest_ballot(), |leader| leader.ballot),
+            ballot: leader.map_or(election.highest_ballot(), |leader| leader.ballot()),
             leads: leader.is_some(),
             acceptors,
             acceptors_with_leader,

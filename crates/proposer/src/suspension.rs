@@ -48,7 +48,7 @@ impl Suspension {
     /// Whether there is a higher ballot or a different roster version, so that the leader can't
     /// resume.
     pub(crate) fn is_overtaken(&self, highest: Ballot, known: &Rosters) -> bool {
-        highest > self.leader.ballot || known.version() != self.leader.rosters().version()
+        highest > self.leader.ballot() || known.version() != self.leader.rosters().version()
     }
 
     /// Records that a disk has answered. Returns whether a Phase-2 quorum has answered.

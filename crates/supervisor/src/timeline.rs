@@ -125,46 +125,43 @@ pub enum Event {
     Stopped {
         /// Number of processes that had to be killed.
         killed: usize,
+        /// Why the supervisor stops.
+        why: String,
+    },
+    /// The user has begun or ended a fault.
+    ByHand {
+        /// The change, as a sentence.
+        what: String,
+    },
+    /// A process has exited, and isn't restarted.
+    StaysDown {
+        /// The node.
+        node: String,
+        /// The reason.
+        why: String,
+    },
+    /// The cluster has other members.
+    Members {
+        /// All members.
+        members: Vec<String>,
+    },
+    /// A file was deleted, and is made again.
+    Restored {
+        /// The file, in a sentence.
+        what: String,
+    },
+    /// The formation is tried again.
+    Forming {
+        /// The reason.
+        why: String,
     },
 }
 
-/// Further events, which are always printed. [`Event`] is released, and so can't grow.
-#[derive(Debug, Serialize)]
-#[serde(tag = "event", rename_all = "snake_case")]
-pub(crate) enum Notice {
-    /// The user has begun or ended a fault.
-    ByHand { what: String },
-    /// A process has exited, and isn't restarted.
-    StaysDown { node: String, why: String },
-    /// The cluster has other members.
-    Members { members: Vec<String> },
-    /// A file was deleted, and is made again.
-    Restored { what: String },
-    /// The formation is tried again.
-    Forming { why: String },
-}
-
-impl Notice {
-    fn line(&self, at_s: f64, colour: bool) -> String {
-        let columns = match self {
-            Notice::ByHand { what } => ("by hand", YELLOW, "", what.clone()),
-            Notice::StaysDown { node, why } => ("stays down", RED, node.as_str(), why.clone()),
-            Notice::Members { members } => ("members", CYAN, "", members.join(" ")),
-            Notice::Forming { why } => ("forming", YELLOW, "", why.clone()),
-            Notice::Restored { what } => ("restored", YELLOW, "", what.clone()),
-        };
-        aligned(columns, at_s, colour)
-    }
-}
-
 #[derive(Serialize)]
-struct Line<'a, E> {
+struct Line<'a> {
     at_s: f64,
     #[serde(flatten)]
-    event: &'a E,
-    /// Why the supervisor stops. The released [`Event::Stopped`] has no field for that.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    why: Option<&'a str>,
+    event: &'a Event,
 }
 
 impl Event {
@@ -182,7 +179,12 @@ impl Event {
             | Event::Died { .. }
             | Event::CrashLoop { .. }
             | Event::NotStarted { .. }
-            | Event::Stopped { .. } => true,
+            | Event::Stopped { .. }
+            | Event::ByHand { .. }
+            | Event::StaysDown { .. }
+            | Event::Members { .. }
+            | Event::Restored { .. }
+            | Event::Forming { .. } => true,
             Event::Elected { .. }
             | Event::NoLeader
             | Event::Fault { .. }
@@ -247,21 +249,25 @@ impl Event {
                 );
                 ("sizes", PLAIN, "", rest)
             }
-            Event::Stopped { killed: 0 } => ("stopped", GREEN, "all", "cleanly".into()),
-            Event::Stopped { killed } => ("stopped", YELLOW, "all", format!("{killed} had to be killed")),
+            Event::Stopped { killed: 0, why } => ("stopped", GREEN, "all", format!("cleanly: {why}")),
+            Event::Stopped { killed, why } => {
+                ("stopped", YELLOW, "all", format!("{killed} had to be killed: {why}"))
+            }
+            Event::ByHand { what } => ("by hand", YELLOW, "", what.clone()),
+            Event::StaysDown { node, why } => ("stays down", RED, node, why.clone()),
+            Event::Members { members } => ("members", CYAN, "", members.join(" ")),
+            Event::Restored { what } => ("restored", YELLOW, "", what.clone()),
+            Event::Forming { why } => ("forming", YELLOW, "", why.clone()),
         }
     }
 
     /// One printed line.
     fn line(&self, at_s: f64, colour: bool) -> String {
-        aligned(self.columns(), at_s, colour)
+        let (verb, code, node, rest) = self.columns();
+        let verb = format!("{verb:<11}");
+        let verb = if colour { format!("\x1b[{code}m{verb}\x1b[0m") } else { verb };
+        format!("{at_s:>9.3} s  {verb}  {node:<3}  {rest}").trim_end().to_string()
     }
-}
-
-fn aligned((verb, code, node, rest): (&str, &str, &str, String), at_s: f64, colour: bool) -> String {
-    let verb = format!("{verb:<11}");
-    let verb = if colour { format!("\x1b[{code}m{verb}\x1b[0m") } else { verb };
-    format!("{at_s:>9.3} s  {verb}  {node:<3}  {rest}").trim_end().to_string()
 }
 
 /// Which events are printed. The file has all of them.
@@ -304,21 +310,7 @@ impl Timeline {
         if self.verbosity == Verbosity::Everything || event.is_printed_always() {
             println!("{}", event.line(at_s, self.colour));
         }
-        self.write(at_s, event, None);
-    }
-
-    /// Records the last event, with the reason for the stop.
-    pub(crate) fn record_stop(&mut self, killed: usize, why: &str) {
-        let at_s = self.now_s();
-        let event = Event::Stopped { killed };
-        self.write(at_s, &event, Some(why));
-        println!("{}: {why}", event.line(at_s, self.colour));
-    }
-
-    pub(crate) fn notice(&mut self, notice: &Notice) {
-        let at_s = self.now_s();
-        println!("{}", notice.line(at_s, self.colour));
-        self.write(at_s, notice, None);
+        self.write(at_s, event);
     }
 
     /// Makes the file again after it was deleted. The open file still has all lines.
@@ -334,8 +326,8 @@ impl Timeline {
         (self.started_at.elapsed().as_secs_f64() * 1e3).round() / 1e3
     }
 
-    fn write(&mut self, at_s: f64, event: &impl Serialize, why: Option<&str>) {
-        let json = serde_json::to_string(&Line { at_s, event, why }).expect("plain data with string keys");
+    fn write(&mut self, at_s: f64, event: &Event) {
+        let json = serde_json::to_string(&Line { at_s, event }).expect("plain data with string keys");
         if let Err(error) = writeln!(self.file, "{json}") {
             tracing::debug!(%error, "failed to write some events to the timeline file");
         }
@@ -366,7 +358,7 @@ mod tests {
     #[test]
     fn events_are_written_as_json_lines() {
         let event = Event::Restarted { node: "a3".into(), pid: 42 };
-        let json = serde_json::to_string(&Line { at_s: 1.25, event: &event, why: None }).unwrap();
+        let json = serde_json::to_string(&Line { at_s: 1.25, event: &event }).unwrap();
         assert_eq!(json, r#"{"at_s":1.25,"event":"restarted","node":"a3","pid":42}"#);
     }
 }

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use rustix::process::Signal;
 use synod_client::{CallError, Failure, RecipeError};
 use synod_console::{eprintln, fail};
-use synod_operator::UpgradeError;
 use synod_operator::rpc::RpcError;
 use synod_operator::text::EscapeError;
 
@@ -71,7 +70,7 @@ pub(crate) fn report_exit(ended: anyhow::Result<Exit>) -> Exit {
 
 /// Returns the message for a timeout, if the client library's own message doesn't suit. That is so
 /// if an [`Outage`] was found, and for an unknown outcome, where the library recommends calling a
-/// Rust function. Two kinds of upgrade errors may quote that advice, so they are reworded too.
+/// Rust function.
 fn describe_timeout(error: &anyhow::Error) -> Option<String> {
     let outage = error.downcast_ref::<Outage>();
     let mut context = String::new();
@@ -102,11 +101,6 @@ fn describe_timeout(error: &anyhow::Error) -> Option<String> {
             _ => {}
         }
 
-        if let Some(upgrade @ (UpgradeError::Unavailable(_) | UpgradeError::Unfinished(_))) =
-            cause.downcast_ref::<UpgradeError>()
-        {
-            return Some(context + &reword_quoted_call(upgrade));
-        }
         context += &format!("{cause}: ");
     }
     None
@@ -115,15 +109,6 @@ fn describe_timeout(error: &anyhow::Error) -> Option<String> {
 /// Whether the error is that of a request which has reached its deadline.
 pub(crate) fn is_timeout(error: &anyhow::Error) -> bool {
     matches!(exit_of(error), Exit::NoQuorum | Exit::Unknown)
-}
-
-/// Formats an upgrade error, with `UNKNOWN` in place of the client library's message about an
-/// unknown outcome.
-///
-/// This has to edit the text, because the variant `Unfinished` stores its cause only as a string.
-/// That variant is public API, and can't be changed.
-fn reword_quoted_call(error: &UpgradeError) -> String {
-    error.to_string().replace(&CallError::Unknown.to_string(), UNKNOWN)
 }
 
 fn call_error<'a>(cause: &'a (dyn std::error::Error + 'static)) -> Option<&'a CallError> {
@@ -164,7 +149,6 @@ mod tests {
         assert_eq!(describe_timeout(&wrapped), Some(format!("line 3: {UNKNOWN}\nhint: {RETRY_ADVICE}")));
 
         let words = CallError::Unknown.to_string();
-        assert!(describe_timeout(&UpgradeError::Unfinished(words.clone()).into()).unwrap().contains(UNKNOWN));
         assert_eq!(describe_timeout(&Usage(words).into()), None);
     }
 }

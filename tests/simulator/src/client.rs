@@ -351,7 +351,12 @@ impl<T: Tracer> World<T> {
                 if has_heaps && random.happens(700) {
                     listing.vary(random);
                 }
-                client.session.query(ticket, QueryRequest::Look(listing.query.clone()), deadline);
+                client.session.query(
+                    ticket,
+                    QueryRequest::Look(listing.query.clone()),
+                    Default::default(),
+                    deadline,
+                );
                 What::List(listing.into())
             }
         } else {
@@ -388,7 +393,12 @@ impl<T: Tracer> World<T> {
             // A stall may begin between two pages, so each has as much time as a probe's first.
             let probe_us = client.probe.map_or(0, |probe| probe.timeout_us);
             let deadline = now + Duration::from_micros(self.plan.workload.deadline_us.1.max(probe_us));
-            client.session.query(ticket, QueryRequest::Look(listing.query.clone()), deadline);
+            client.session.query(
+                ticket,
+                QueryRequest::Look(listing.query.clone()),
+                Default::default(),
+                deadline,
+            );
             client.under_way.insert(ticket, call);
             return Ok(());
         }

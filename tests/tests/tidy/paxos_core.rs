@@ -20,11 +20,9 @@ const TIMING: [&str; 5] = ["Timer", "Delay", "Timeouts", "Tuning", "Config"];
 const BUILT_IN_CORE: [&str; 9] =
     ["Ballot", "Prepare", "Promise", "Promised", "Accept", "Accepted", "Vote", "Voted", "QuorumReadReply"];
 /// The exceptions: a file, and a name that it may build.
-const EXCEPTIONS: [(&str, &str); 3] = [
+const EXCEPTIONS: [(&str, &str); 2] = [
     // It delays the entries of a received Accept that didn't fit on the disk.
     ("crates/acceptor/src/acceptor.rs", "Accept"),
-    // The released `Pipeline::new` has no ballot, so it leaves the check of a reply to its caller.
-    ("crates/proposer/src/leader/pipeline.rs", "Accepted"),
     // This `Vote` is a step of a reconfiguration.
     ("crates/proposer/src/reconfig.rs", "Vote"),
 ];

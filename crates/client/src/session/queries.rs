@@ -70,10 +70,9 @@ pub enum QueryRequest {
     Watch(WatchRequest),
 }
 
-/// Additional options of a request. They are separate because [`QueryRequest`] is public, and
-/// extending it would break compatibility.
+/// How the session treats a request. None of this is part of the message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct QueryOptions {
+pub struct QueryOptions {
     /// Whether the request is for a later page of a list. A list may finish even if its revision is
     /// compacted between two pages, so the client accepts such a page at a compacted revision.
     pub(crate) continues_list: bool,

@@ -1,4 +1,4 @@
-//! Hashes and verifies passwords on blocking threads, and defines the requests that set a password.
+//! Hashes and verifies passwords on blocking threads.
 //!
 //! A password is stored as an Argon2 hash. A request may contain a bcrypt hash instead of the
 //! password, and that hash is stored unchanged.
@@ -13,7 +13,6 @@ use synod_client::rights::Secret;
 use synod_link::host;
 use tokio::sync::Semaphore;
 
-use crate::api::authpb::UserAddOptions;
 use crate::error::EtcdError;
 
 /// Limits how many hashes are computed at once, because each takes 19 MiB of memory.
@@ -21,31 +20,6 @@ static HASHING: Semaphore = Semaphore::const_new(2);
 /// The accepted bcrypt costs. At cost 14, a login takes about a second, and each further step would
 /// double that time.
 const COSTS: RangeInclusive<u32> = 4..=14;
-
-/// etcd's complete `AuthUserAddRequest`. The public generated type lacks `hashedPassword`, because
-/// `build.rs` removes that field.
-#[derive(Message)]
-pub(crate) struct UserAdd {
-    #[prost(string, tag = "1")]
-    pub(crate) name: String,
-    #[prost(string, tag = "2")]
-    pub(crate) password: String,
-    #[prost(message, optional, tag = "3")]
-    pub(crate) options: Option<UserAddOptions>,
-    #[prost(string, tag = "4")]
-    pub(crate) hashed_password: String,
-}
-
-/// etcd's complete `AuthUserChangePasswordRequest`, whose public type also lacks `hashedPassword`.
-#[derive(Message)]
-pub(crate) struct UserChangePassword {
-    #[prost(string, tag = "1")]
-    pub(crate) name: String,
-    #[prost(string, tag = "2")]
-    pub(crate) password: String,
-    #[prost(string, tag = "3")]
-    pub(crate) hashed_password: String,
-}
 
 /// Computes the Argon2 hash to store for a password.
 pub(crate) async fn hash(password: String) -> Result<Secret, EtcdError> {

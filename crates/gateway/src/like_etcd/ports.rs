@@ -18,7 +18,7 @@ use crate::authentication::{TokenConfig, TokenPolicy};
 use crate::membership::signing_keys::lasting_key;
 use crate::server::ListenConfig;
 use crate::server::http2::max_calls;
-use crate::server::rules::{IDLE_TIMEOUT, PortPlan, PortRules, SubjectCounts};
+use crate::server::rules::{IDLE_TIMEOUT, PortRules, SubjectCounts};
 use crate::settings::Settings;
 
 /// gRPC's minimum for the interval between two keep-alive pings.
@@ -36,7 +36,7 @@ enum Purpose {
 
 /// Returns the gateway's ports. As in etcd, a port uses the certificates in the directory `keys` if
 /// its URL's scheme is `https`.
-pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec<PortPlan>> {
+pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec<ListenConfig>> {
     let (shared, _) = rules(flags);
     let is_split = !flags.listen_client_http_urls.0.is_empty();
     let mut ports = Vec::new();
@@ -75,12 +75,11 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
                 rules.only_hosts.clear();
             }
             let cluster = Cluster { protection, gateway_tls, ..cluster.clone() };
-            ports.push(PortPlan { config: ListenConfig { address, cluster, only_health }, rules });
+            ports.push(ListenConfig { address, cluster, only_health, rules });
         }
     }
 
-    let is_encrypted =
-        ports.iter().any(|port| port.config.cluster.gateway_tls.is_some() && !port.config.only_health);
+    let is_encrypted = ports.iter().any(|port| port.cluster.gateway_tls.is_some() && !port.only_health);
     if let Some(flag) = flags.first_in_use(&[
         "cert-file",
         "key-file",
@@ -212,10 +211,7 @@ mod tests {
         let of = |line| ports(&read(line)?, &Cluster::example((1, 1, 1), ""), Path::new("keys"));
         let twice =
             of("--listen-client-urls=http://127.0.0.1:22379,http://localhost:22379 --client-cert-auth=false");
-        assert_eq!(
-            Vec::from_iter(twice.unwrap().into_iter().map(|port| port.config.address)),
-            ["127.0.0.1:22379"]
-        );
+        assert_eq!(Vec::from_iter(twice.unwrap().into_iter().map(|port| port.address)), ["127.0.0.1:22379"]);
         for (line, words) in [
             ("--listen-client-urls tcp://127.0.0.1:2379", "isn't like http://"),
             ("--client-crl-file x", "has no effect without"),

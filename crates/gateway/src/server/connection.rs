@@ -40,7 +40,7 @@ use crate::server::origin;
 use crate::server::port::Socket;
 use crate::server::read_turn::ReadTurn;
 use crate::server::router::{self, RefusedToken};
-use crate::server::rules::{PortPlan, SubjectCounts};
+use crate::server::rules::{ListenConfig, SubjectCounts};
 use crate::server::stalled_reader::{self, Delivery};
 use crate::server::write_buffer::{Unsent, WriteBuffer, write_batched};
 use crate::slow_requests::CallTimer;
@@ -77,7 +77,7 @@ struct Connection {
     nameless: OnceLock<Arc<CallContext>>,
     /// Whether the connection came over loopback, without TLS.
     is_local: bool,
-    port: Arc<PortPlan>,
+    port: Arc<ListenConfig>,
     /// Set by the first request, or by the end of the HTTP/2 handshake.
     is_active: Arc<AtomicBool>,
 }
@@ -87,7 +87,7 @@ struct Connection {
 pub(crate) async fn serve(
     pool: Arc<ClientPool>,
     exporter: Arc<Exporter>,
-    port: Arc<PortPlan>,
+    port: Arc<ListenConfig>,
     socket: Socket,
     stopping: watch::Receiver<()>,
     unsent: Unsent,
@@ -114,8 +114,8 @@ pub(crate) async fn serve(
     let anonymous = pool.anonymous(caller);
     let handshake = async {
         match socket {
-            Either::Left(socket) => synod_link::accept_gateway_socket(&port.config.cluster, socket).await,
-            Either::Right(unix) => synod_link::accept_gateway_unix_socket(&port.config.cluster, unix).await,
+            Either::Left(socket) => synod_link::accept_gateway_socket(&port.cluster, socket).await,
+            Either::Right(unix) => synod_link::accept_gateway_unix_socket(&port.cluster, unix).await,
         }
     };
     let peer = Peer::new(caller, Arc::clone(anonymous.logins.denials()));
@@ -126,7 +126,7 @@ pub(crate) async fn serve(
         pool,
         exporter,
         peer,
-        identity: reader.client_identity(&port.config.cluster),
+        identity: reader.client_identity(&port.cluster),
         anonymous,
         nameless: OnceLock::new(),
         is_local: is_loopback && !reader.is_encrypted(),
@@ -287,7 +287,7 @@ impl Connection {
         // HTTP/2 only over TLS, and with TLS the browser itself detects a wrong name.
         let is_web = !(is_grpc && request.version() == Version::HTTP_2);
 
-        let PortPlan { config, rules } = &*self.port;
+        let (config, rules) = (&*self.port, &self.port.rules);
         if is_web && let Some(text) = origin::unlisted_host(&*request, rules) {
             return text_response(StatusCode::MISDIRECTED_REQUEST, "text/plain", text);
         }

@@ -12,7 +12,7 @@ use synod_link::{Listener, MemorySocket};
 use synod_member::port::bind_tcp;
 use tokio::net::UnixListener;
 
-use crate::server::rules::PortPlan;
+use crate::server::rules::ListenConfig;
 use crate::settings::socket_path;
 
 /// A listening socket.
@@ -33,10 +33,10 @@ pub(crate) enum Socket {
 }
 
 impl Port {
-    /// Listens at the address in `plan`. [`ListenConfig`](crate::ListenConfig) describes the forms
+    /// Listens at the address in `plan`. [`ListenConfig`] describes the forms
     /// of an address.
-    pub(crate) async fn bind(plan: &PortPlan) -> io::Result<Port> {
-        let address = &plan.config.address;
+    pub(crate) async fn bind(plan: &ListenConfig) -> io::Result<Port> {
+        let address = &plan.address;
         if let Some(path) = socket_path(address) {
             // A killed process leaves its socket file behind. Remove the file only if it is a
             // socket on which no process listens.

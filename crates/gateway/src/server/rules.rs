@@ -1,9 +1,8 @@
-//! The per-port settings that come from etcd's flags. They aren't part of [`ListenConfig`], because
-//! adding fields to that public type would break its users.
+//! The settings of one port. In etcd mode, they come from etcd's flags.
 
 use std::time::Duration;
 
-use crate::server::ListenConfig;
+use synod_protocol::Cluster;
 
 /// How long a connection may be idle. By default, an HTTP/2 connection is pinged at this interval,
 /// and the client has the same time again to answer.
@@ -21,7 +20,33 @@ pub(crate) enum SubjectCounts {
     Never,
 }
 
-/// The settings of a port. The default applies to a gateway that is configured by a cluster file.
+/// One address on which a gateway listens, and what it serves there.
+#[derive(Debug)]
+pub struct ListenConfig {
+    /// `HOST:PORT`; `:PORT` for every interface, with IPv4 and IPv6; or a `unix://` or `unixs://`
+    /// URL.
+    pub address: String,
+    /// The cluster configuration. Its settings `protection` and `gateway_tls` determine how clients
+    /// connect to this port.
+    pub cluster: Cluster,
+    /// Whether the port serves only health checks and metrics.
+    pub only_health: bool,
+    pub(crate) rules: PortRules,
+}
+
+impl ListenConfig {
+    /// Configures a port that serves the whole API, with the TLS settings of the cluster file.
+    pub fn new(cluster: &Cluster, address: &str) -> ListenConfig {
+        ListenConfig {
+            address: address.into(),
+            cluster: cluster.clone(),
+            only_health: false,
+            rules: PortRules::default(),
+        }
+    }
+}
+
+/// The rules for a port's connections. The default applies to a gateway with a cluster file.
 #[derive(Clone, Debug)]
 pub(crate) struct PortRules {
     pub(crate) subject_counts: SubjectCounts,
@@ -54,18 +79,5 @@ impl Default for PortRules {
             max_streams: u32::MAX,
             socket_mode: None,
         }
-    }
-}
-
-/// The complete configuration of a port.
-#[derive(Debug)]
-pub(crate) struct PortPlan {
-    pub(crate) config: ListenConfig,
-    pub(crate) rules: PortRules,
-}
-
-impl From<ListenConfig> for PortPlan {
-    fn from(config: ListenConfig) -> PortPlan {
-        PortPlan { config, rules: PortRules::default() }
     }
 }

@@ -23,7 +23,6 @@ use tonic::body::Body;
 use crate::server::authority::AuthorityFilter;
 use crate::server::http::{not_found, text_response};
 use crate::server::port::{Port, Socket};
-use crate::server::rules::PortPlan;
 use crate::server::{ACCEPT_BACKOFF, ListenConfig};
 
 /// How long a connection may last.
@@ -36,9 +35,9 @@ pub(crate) struct StartingProbes(JoinSet<()>);
 impl StartingProbes {
     /// Starts answering health checks on the port in `plan`, in addition to any earlier ports.
     /// Failing checks report `why` as their reason.
-    pub(crate) async fn listen(&mut self, plan: PortPlan, why: &'static str) -> io::Result<()> {
+    pub(crate) async fn listen(&mut self, plan: ListenConfig, why: &'static str) -> io::Result<()> {
         let mut port = Port::bind(&plan).await?;
-        let config = Arc::new(plan.config);
+        let config = Arc::new(plan);
         self.0.spawn(host::inherit(async move {
             loop {
                 match port.accept().await {

@@ -15,7 +15,6 @@ use synod_operator::ScopedCluster;
 use synod_operator::bootstrap::{FormError, UnattendedFormation};
 use synod_operator::rpc::RpcError;
 use synod_protocol::advice::{Deployment, Remedy};
-use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation, Status};
 use synod_protocol::{AcceptorId, Cluster, Profile, Roster, Slot, wire};
 use tracing::{info, warn};

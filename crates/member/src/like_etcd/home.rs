@@ -14,7 +14,7 @@ use synod_daemon::Failure;
 use synod_journal::directory::read_only::ReadOnly;
 use synod_link::host;
 use synod_protocol::advice::{Deployment, LIKE_ETCD, Remedy};
-use synod_protocol::cluster::{Protection, Settings};
+use synod_protocol::cluster::Protection;
 use synod_protocol::member_key::MemberKey;
 use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, Predecessors, Slot, wire};
 use tracing::warn;

@@ -16,7 +16,6 @@ use futures::future::join_all;
 use synod_daemon::RolePort;
 use synod_link::{Affiliation, Scope, host, members_at, with_timeout};
 use synod_operator::ScopedCluster;
-use synod_protocol::cluster::Settings;
 use synod_protocol::member_key::KeySource;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;

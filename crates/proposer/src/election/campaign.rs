@@ -135,7 +135,7 @@ impl Phase1 {
     ///   so a rival would interrupt every campaign.
     /// - Some acceptors are excluded. A rival could use their promises, and finish sooner.
     pub(crate) fn heartbeat(&self, times: Timeouts, effects: &mut Out) {
-        let is_near = times.round_trip_ms + times.disk_delay_ms() < FAR_HEARTBEATS * times.heartbeat_ms;
+        let is_near = times.round_trip_ms + times.disk_delay_ms < FAR_HEARTBEATS * times.heartbeat_ms;
         if is_near && self.excluded.is_empty() {
             return;
         }

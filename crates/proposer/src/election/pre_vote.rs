@@ -121,7 +121,7 @@ impl PreVote {
 
     /// Ages the replies by one tick, and counts how long this proposer has been able to campaign.
     pub(crate) fn on_tick(&mut self, rosters: &Rosters, times: Timeouts) {
-        self.disk_ticks = times.disk_delay_ms() / times.succession_tick_ms().max(1);
+        self.disk_ticks = times.disk_delay_ms / times.succession_tick_ms().max(1);
         self.ages.values_mut().for_each(|age| *age += 1);
         self.silent_ticks = if self.may_campaign(rosters) { self.silent_ticks + 1 } else { 0 };
     }

@@ -167,7 +167,7 @@ impl Succession {
         self.disk_ticks = self.disk_ticks.saturating_sub(1);
         // The timeouts ignore short syncs, but a leader's ping may wait for the sync of the write
         // before it. Subtracting more than that sync would hide a slow network.
-        let disk_ms = times.disk_delay_ms().max(self.pace.sync_ms);
+        let disk_ms = times.disk_delay_ms.max(self.pace.sync_ms);
         if disk_ms >= self.disk_ms || self.disk_ticks == 0 {
             self.disk_ms = disk_ms;
             self.disk_ticks = self.disk_ms / times.succession_tick_ms().max(1);
@@ -324,7 +324,7 @@ impl Succession {
 
         // Forget the candidates that have stopped reporting, and compare the others with this
         // leader.
-        let disk_ticks = times.disk_delay_ms() / times.succession_tick_ms().max(1);
+        let disk_ticks = times.disk_delay_ms / times.succession_tick_ms().max(1);
         self.candidates.retain(|_, candidate| candidate.silent_ticks < EXPIRY_TICKS + disk_ticks);
         for candidate in self.candidates.values_mut() {
             let other = candidate.fitness;

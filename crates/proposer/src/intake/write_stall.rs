@@ -67,8 +67,8 @@ impl WriteStall {
         // leases alive.
         let is_handover = self.handover.take() == Some(ballot);
 
-        let disk_delay_ms = times.disk_delay_ms();
-        let resend_ms = RESEND_MS + RESEND_ROUND_TRIPS * times.farthest_round_trip_ms() + disk_delay_ms;
+        let disk_delay_ms = times.disk_delay_ms;
+        let resend_ms = RESEND_MS + RESEND_ROUND_TRIPS * times.farthest_round_trip_ms + disk_delay_ms;
         self.resend_wait_ms = if disk_delay_ms > 0 && !is_handover { resend_ms } else { 0 };
     }
 
@@ -95,9 +95,9 @@ impl WriteStall {
         self.waited_ms = if waiting == self.waiting { self.waited_ms + leader.check_ms() } else { 0 };
         self.waiting = waiting;
 
-        if waiting.is_some() && self.waited_ms >= STALL_MS + times.round_trip_ms + times.disk_delay_ms() {
+        if waiting.is_some() && self.waited_ms >= STALL_MS + times.round_trip_ms + times.disk_delay_ms {
             for learner in subscribers.all() {
-                effects.send_control(learner, Control::WritesStalled(leader.ballot, chosen));
+                effects.send_control(learner, Control::WritesStalled(leader.ballot(), chosen));
             }
         }
     }
@@ -105,6 +105,6 @@ impl WriteStall {
     /// Whether lease expiries must be dropped, because holders may still be repeating renewals that
     /// were refused or lost.
     pub(crate) fn awaits_retries(&self, times: Timeouts) -> bool {
-        self.resend_wait_ms > 0 || (self.led_ms < RETRY_MS && times.disk_delay_ms() > 0)
+        self.resend_wait_ms > 0 || (self.led_ms < RETRY_MS && times.disk_delay_ms > 0)
     }
 }

@@ -87,14 +87,8 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// A pipeline that starts from the result of Phase 1. It doesn't know its ballot, so the caller
-    /// must pass only that ballot's replies to [`Pipeline::count_votes`].
-    pub fn new(inheritance: Inheritance) -> Pipeline {
-        Pipeline::of_ballot(Ballot::NONE, inheritance)
-    }
-
     /// The pipeline of the leader of `ballot`. It ignores the votes of other ballots.
-    pub(super) fn of_ballot(ballot: Ballot, inheritance: Inheritance) -> Pipeline {
+    pub fn new(ballot: Ballot, inheritance: Inheritance) -> Pipeline {
         Pipeline {
             phase2: Phase2::new(ballot, inheritance),
             sent_rounds: VecDeque::new(),
@@ -309,15 +303,14 @@ impl Pipeline {
         Some(value)
     }
 
+    #[inline]
+    pub(super) fn ballot(&self) -> Ballot {
+        self.phase2.ballot()
+    }
+
     /// Counts the votes in a reply of this ballot, and advances the chosen prefix if it can.
     pub fn count_votes(&mut self, voter: Voter, accepted: &Accepted, rosters: &Rosters) {
-        if self.phase2.ballot().is_none() {
-            // `Pipeline::new` doesn't know the ballot, and leaves that check to its caller. So
-            // replace the reply's ballot with the placeholder that `phase2` expects.
-            self.phase2.count_votes(voter, &Accepted { ballot: Ballot::NONE, ..accepted.clone() });
-        } else {
-            self.phase2.count_votes(voter, accepted);
-        }
+        self.phase2.count_votes(voter, accepted);
         self.advance_chosen(rosters);
     }
 

@@ -6,10 +6,6 @@
 //! `progress.rs` records which acceptors have replied. The timer fires several times during a long
 //! period, because it also drives the timeouts of a reconfiguration. Each firing is called a
 //! *check*, but only the last check of a period tests for a quorum.
-//!
-//! Optionally, a leader also steps down after several periods without a learner. Synod's own
-//! proposer doesn't use that option of [`crate::Leader`], because it hands over to a fitter
-//! proposer instead.
 
 use synod_protocol::role::Delay;
 use synod_protocol::transport::timeouts::Timeouts;
@@ -17,23 +13,13 @@ use synod_protocol::transport::timeouts::Timeouts;
 use crate::progress::ProgressTracker;
 use crate::timer::{Out, Timer};
 
-/// A leader steps down after this many consecutive periods that end without a learner.
-const MAX_CHECKS_WITHOUT_LEARNER: u64 = 5;
-
-/// Why a leader should step down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StepDownReason {
-    /// No Phase-2 quorum replied for a whole period.
-    NoQuorum,
-    /// No learner was subscribed for five periods.
-    NoLearner,
-}
+/// No Phase-2 quorum has replied for a whole period, so the leader should step down.
+#[derive(Debug)]
+pub struct NoQuorum;
 
 /// The quorum check of one ballot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct QuorumCheck {
-    /// The number of consecutive periods at whose end no member learner was subscribed.
-    checks_without_learner: u64,
     /// The length of the current period, in milliseconds. It is 0 until the first period starts.
     period_ms: u64,
     /// How many more times the timer has to be set in this period.
@@ -69,18 +55,6 @@ impl QuorumCheck {
         if self.period_ms == 0 || self.period_ms > 2 * period_ms(progress, times) {
             self.start_period(progress, times, effects);
         }
-    }
-
-    /// Evaluates the period that has ended. Returns an error if the leader should step down.
-    pub(super) fn check(&mut self, has_quorum: bool, has_learner: bool) -> Result<(), StepDownReason> {
-        if !has_quorum {
-            return Err(StepDownReason::NoQuorum);
-        }
-        self.checks_without_learner = if has_learner { 0 } else { self.checks_without_learner + 1 };
-        if self.checks_without_learner >= MAX_CHECKS_WITHOUT_LEARNER {
-            return Err(StepDownReason::NoLearner);
-        }
-        Ok(())
     }
 }
 

@@ -164,7 +164,7 @@ fn s9_a_drained_pipeline_names_only_proposals_without_a_slot() {
         next: Slot::FIRST,
         floor: Slot::FIRST,
     };
-    let mut pipeline = Pipeline::new(inheritance);
+    let mut pipeline = Pipeline::new(Ballot::NONE, inheritance);
     for tag in 1..=2 {
         let ToProposer::Propose(Propose { commands, .. }) = propose(tag, 2) else { unreachable!() };
         pipeline.enqueue(C7, tag, &commands, &tuning).unwrap();

@@ -182,16 +182,6 @@ fn a_leader_steps_down_without_a_quorum_but_not_for_want_of_learners() {
         world.message(acceptor(2), accepted(ballot, &[], 0));
         world.timer(Timer::Check);
     }
-    // The released check still tells a caller that asks for it.
-    let Phase::Leading(mut leader) = world.proposer.phase else { panic!("it has stepped down") };
-    let checks = [(); 5].map(|()| {
-        for id in 1..=2 {
-            let ToProposer::Accepted(reply) = accepted(ballot, &[], 0) else { unreachable!() };
-            leader.on_accepted(AcceptorId(id), &Accepted { disk: disk(id).into(), ..reply }, &tuning());
-        }
-        leader.check_quorum(false, &tuning(), &mut Out::default())
-    });
-    assert_eq!(checks[3..], [Ok(()), Err(StepDownReason::NoLearner)]);
 }
 
 /// a1 and a2 have voted for slots 1 and 2, and hold them; a3 has voted on nothing.

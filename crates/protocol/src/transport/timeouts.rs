@@ -151,6 +151,11 @@ pub struct Timeouts {
     pub busy_retry_ms: u64,
     /// The round-trip time to a quorum of acceptors.
     pub round_trip_ms: u64,
+    /// The round-trip time to the slowest peer.
+    pub farthest_round_trip_ms: u64,
+    /// The time that slow disks add to a quorum's votes. It is 0 if a quorum of acceptors has fast
+    /// disks.
+    pub disk_delay_ms: u64,
 }
 
 impl Timeouts {
@@ -193,6 +198,8 @@ impl Timeouts {
             settle_ms: pace(6) + quorum_ms,
             busy_retry_ms: pace(12),
             round_trip_ms: quorum_ms,
+            farthest_round_trip_ms: farthest_ms,
+            disk_delay_ms: 2 * syncs.quorum_ms,
         }
     }
 
@@ -202,12 +209,7 @@ impl Timeouts {
     pub fn window_factor(&self) -> u64 {
         1 + self.round_trip_ms / 4
     }
-}
 
-/// Additional timeouts. New fields in `Timeouts` would break the public API, so these methods
-/// reconstruct the measurements that they need from the existing fields.
-#[doc(hidden)]
-impl Timeouts {
     /// The time after which a learner repeats an unanswered quorum read, and also asks other
     /// learners to perform it, in case of a partition. With fast disks, this is `resend_ms`.
     ///
@@ -215,21 +217,8 @@ impl Timeouts {
     /// learners' reads must wait for the slow disks too, so they should begin early.
     #[inline]
     pub fn read_retry_ms(&self) -> u64 {
-        let delay_ms = self.disk_delay_ms();
+        let delay_ms = self.disk_delay_ms;
         if delay_ms == 0 { self.resend_ms } else { (self.resend_ms - delay_ms).min(MAX_PACE_MS / 2) }
-    }
-
-    /// The time that slow disks add to a quorum's votes. It is 0 if a quorum of acceptors has fast
-    /// disks.
-    #[inline]
-    pub fn disk_delay_ms(&self) -> u64 {
-        let quorum_ms = self.settle_ms.saturating_sub(self.heartbeat_ms);
-        self.resend_ms.saturating_sub(self.subscribe_ms + quorum_ms)
-    }
-
-    /// The round-trip time to the slowest peer.
-    pub fn farthest_round_trip_ms(&self) -> u64 {
-        self.catch_up_ms.saturating_sub(self.heartbeat_ms)
     }
 
     /// The basic timeout for waiting on a process other than the leader, such as the target of a
@@ -237,8 +226,7 @@ impl Timeouts {
     /// the time for round trips and slow syncs. It can be shorter than the election timeout,
     /// because giving up on such a process causes no election.
     pub fn patience_ms(&self) -> u64 {
-        let farthest_ms = self.farthest_round_trip_ms();
-        self.election_timeout_ms.min(MAX_PACE_MS + 2 * farthest_ms + self.disk_delay_ms())
+        self.election_timeout_ms.min(MAX_PACE_MS + 2 * self.farthest_round_trip_ms + self.disk_delay_ms)
     }
 
     /// How many times a leader runs its periodic checks during `period_ms`, so that they are at
@@ -252,7 +240,7 @@ impl Timeouts {
     /// round trip, because if the members are far apart, the requester may be far away too.
     pub fn unrequested_ms(&self) -> u64 {
         let most_ms = UNREQUESTED_CHANGE.as_millis() as u64 - MAX_CHECK_MS;
-        (MIN_UNREQUESTED_MS + 10 * self.round_trip_ms + self.disk_delay_ms()).min(most_ms)
+        (MIN_UNREQUESTED_MS + 10 * self.round_trip_ms + self.disk_delay_ms).min(most_ms)
     }
 
     /// The mean interval at which proposers compare their fitness to lead. It is twice the interval
@@ -363,7 +351,7 @@ mod tests {
                     &[trip + 2 * sync + 1, it.resend_ms, it.patience_ms(), it.election_timeout_ms],
                     &[it.resend_ms + it.heartbeat_ms, it.step_down_ms],
                     &[it.slow_sync_ms(), it.read_retry_ms(), 400 + trip],
-                    &[it.disk_delay_ms(), 2 * sync, it.disk_delay_ms(), ms(MAX_DISK_DELAY)],
+                    &[it.disk_delay_ms, 2 * sync, it.disk_delay_ms, ms(MAX_DISK_DELAY)],
                     &[1_000 + check_ms, it.unrequested_ms() + check_ms, ms(UNREQUESTED_CHANGE)],
                     &[it.probe_ms + it.election_jitter_ms, ms(HEALTH_GRACE) / 4 + 2 * trip],
                 ];

@@ -26,7 +26,7 @@ use crate::fault::{Fault, names, names_with_verb};
 use crate::local_cluster::{LocalCluster, ProcessStat};
 use crate::network::{Guests, Partition};
 use crate::supervision::{ClusterState, Hold, MemberTracker, Supervisor, Tolerance, serves};
-use crate::timeline::Notice;
+use crate::timeline::Event;
 
 /// How long to wait for a leader to be elected, when the user has typed the name `leader`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -150,7 +150,7 @@ impl<'a> Executor<'a> {
         } else {
             format!("{done}; {}", Tolerance::ask(self.supervisor).await)
         };
-        self.supervisor.notice(&Notice::ByHand { what: what.clone() });
+        self.supervisor.record(&Event::ByHand { what: what.clone() });
 
         Ok(format!("{what} ({cluster}){details}"))
     }

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::restart_backoff::Backoff;
 use crate::local_cluster::{Exit, Program, Servers, WatchedProcess, spawn_watched};
-use crate::timeline::{Event, Notice, Timeline};
+use crate::timeline::{Event, Timeline};
 
 /// How many of a log's last lines are shown when its process has failed or is in a crash loop.
 const TAIL_LINES: usize = 3;
@@ -326,7 +326,7 @@ impl Fleet {
         let Some(member) = self.members.get_mut(&node).filter(|member| !member.kept_down) else { return };
         let Some(why) = member.failure.clone() else { return };
         member.kept_down = true;
-        self.timeline.notice(&Notice::StaysDown { node: node.to_string(), why });
+        self.timeline.record(&Event::StaysDown { node: node.to_string(), why });
     }
 
     /// Handles the exit of a process. Unless a deliberate kill or the shutdown caused the exit,

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::supervisor::{ClusterState, Supervisor};
 use crate::local_cluster::LocalCluster;
-use crate::timeline::{Event, Notice};
+use crate::timeline::Event;
 
 /// How long one attempt to form the cluster waits for the acceptors to listen. After that time, the
 /// user is told which acceptors are missing.
@@ -64,7 +64,7 @@ async fn form_when_answered(supervisor: &Supervisor, local: &LocalCluster) -> Re
         };
 
         if *silent != reported {
-            supervisor.notice(&Notice::Forming { why: format!("still waiting for {silent}") });
+            supervisor.record(&Event::Forming { why: format!("still waiting for {silent}") });
             reported.clone_from(silent);
         }
         sleep(RETRY_DELAY).await;

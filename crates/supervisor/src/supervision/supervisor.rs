@@ -22,7 +22,7 @@ use super::status_poller::{self, LeaderTracker, Observation};
 use crate::local_cluster::LocalCluster;
 use crate::local_cluster::{Exit, Program, Servers, WatchedProcess};
 use crate::network::Partition;
-use crate::timeline::{Event, Notice, Timeline, Verbosity};
+use crate::timeline::{Event, Timeline, Verbosity};
 
 /// The absence of a leader is reported only if it lasts this long. Statuses are polled only every
 /// 100 ms, so a handover can look like a short time without a leader.
@@ -330,13 +330,9 @@ impl Supervisor {
         self.state().follows_members = true;
         let before = self.state().members.send_replace(members);
         if names(&before) != present {
-            self.notice(&Notice::Members { members: present });
+            self.record(&Event::Members { members: present });
             self.wake.notify_one();
         }
-    }
-
-    pub(crate) fn notice(&self, notice: &Notice) {
-        self.state().fleet.timeline().notice(notice);
     }
 
     /// Waits until `condition` returns a value.
@@ -466,7 +462,7 @@ impl Supervisor {
 
         let mut state = self.state();
         let why = state.stop_reason.clone();
-        state.fleet.timeline().record_stop(killed, &why);
+        state.fleet.timeline().record(&Event::Stopped { killed, why });
         killed
     }
 }

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use crate::control::ControlSocket;
 use crate::local_cluster::{LocalCluster, read_for_copy};
 use crate::supervision::Supervisor;
-use crate::timeline::Notice;
+use crate::timeline::Event;
 
 /// Time between two checks of the files.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ impl<'a> Upkeep<'a> {
             let missing: BTreeSet<PathBuf> = files.filter(|file| !file.exists()).collect();
             for file in missing.intersection(&missed_before) {
                 match self.restore(file, supervisor).await {
-                    Ok(how) => supervisor.notice(&Notice::Restored {
+                    Ok(how) => supervisor.record(&Event::Restored {
                         what: format!("{} was deleted, and {how}", file.display()),
                     }),
                     Err(error) => tracing::debug!(%error, "failed to recreate a deleted file; retrying"),

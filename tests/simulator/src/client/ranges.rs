@@ -109,7 +109,7 @@ impl ClientProcess {
         let keys = self.watcher.keys.clone();
         self.watcher = Watcher { keys, since, after: None, is_denied: false };
         let query = query(self.watcher.keys.clone(), 0, QueryKind::Count);
-        self.session.query(WATCH, QueryRequest::Look(query), Duration::MAX);
+        self.session.query(WATCH, QueryRequest::Look(query), Default::default(), Duration::MAX);
     }
 }
 
@@ -159,7 +159,7 @@ impl<T: Tracer> World<T> {
         self.ledger.record_reply(next.revision);
         *after = Some(next);
         let watch = WatchRequest { id: 0, keys: keys.clone(), after: next, at_once: false };
-        client.session.query(WATCH, QueryRequest::Watch(watch), Duration::MAX);
+        client.session.query(WATCH, QueryRequest::Watch(watch), Default::default(), Duration::MAX);
         Ok(())
     }
 

@@ -42,13 +42,13 @@ impl Gateway {
 
     /// Starts the program, which must not be running, and waits until it listens.
     pub(crate) async fn run(&self, flags: &[&str]) {
-        let (cluster, settings) =
+        let (mut cluster, settings) =
             (self.hosts.config().clone(), Settings::parse_from([&[""], flags].concat()));
         let ports = vec![ListenConfig::new(&cluster, self.address())];
-        let memory_bytes = self.memory_bytes;
+        cluster.settings.memory_bytes = self.memory_bytes;
         let (listens, listening) = oneshot::channel();
         self.hosts.spawn_on(self.host, async move {
-            let server = Server::bind_in_memory_limit(&cluster, ports, settings, memory_bytes).await.unwrap();
+            let server = Server::bind(&cluster, ports, settings).await.unwrap();
             listens.send(()).unwrap();
             server.serve().await
         });

@@ -333,11 +333,11 @@ fn a_stopping_gateway_finishes_the_list_that_it_has_begun() {
     const KEYS: usize = 30;
     for_seeds(async || {
         let daemons = cluster("stopping-list", 64 << 20, KEYS).await;
-        let cluster = daemons.hosts.config().clone();
+        let mut cluster = daemons.hosts.config().clone();
+        cluster.settings.memory_bytes = Some(MEMORY_BYTES);
         let ports = vec![ListenConfig::new(&cluster, "127.0.0.1:2379")];
         let settings = Settings::default();
-        let server =
-            Server::bind_in_memory_limit(&cluster, ports, settings, Some(MEMORY_BYTES)).await.unwrap();
+        let server = Server::bind(&cluster, ports, settings).await.unwrap();
 
         let begin = async {
             // The watch keeps the connection from closing by itself.

@@ -21,7 +21,7 @@ const ADDRESS: &str = "127.0.0.1:2379";
 async fn at_a_gateway(hosts: &VirtualCluster, work: impl AsyncFnOnce(JsonClient)) {
     let ports = vec![ListenConfig::new(hosts.config(), ADDRESS)];
     let server =
-        hosts.run_on(GATEWAY, Server::bind_with(hosts.config(), ports, Default::default())).await.unwrap();
+        hosts.run_on(GATEWAY, Server::bind(hosts.config(), ports, Default::default())).await.unwrap();
     hosts.spawn_on(GATEWAY, async move { server.serve().await });
     work(JsonClient::new(ADDRESS)).await;
     hosts.stop(GATEWAY);

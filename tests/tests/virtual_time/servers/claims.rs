@@ -17,6 +17,7 @@ mod restart_test;
 
 use std::time::Duration;
 
+use synod_gateway::ListenConfig;
 use synod_gateway::Server;
 use synod_link::host::{self, Host};
 use synod_operator::monitor::{Monitor, Severity};
@@ -125,7 +126,13 @@ async fn start_gateway(fleet: &Fleet) -> (Host, String) {
     let address = format!("{}:2399", host.address());
 
     let (file, listen) = (fleet.file.clone(), address.clone());
-    host.spawn(async move { Server::bind(&file, &listen).await.unwrap().serve().await });
+    host.spawn(async move {
+        Server::bind(&file, vec![ListenConfig::new(&file, &listen)], Default::default())
+            .await
+            .unwrap()
+            .serve()
+            .await
+    });
     sleep(Duration::from_secs(3)).await;
     (host, address)
 }

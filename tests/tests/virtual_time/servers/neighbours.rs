@@ -20,6 +20,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use synod_client::txn::{Action, Comparison, Predicate, Txn};
 use synod_client::{Client, Consistency, Endpoints, KeyRange, Options};
+use synod_gateway::ListenConfig;
 use synod_gateway::Server;
 use synod_link::host::{self, Host};
 use synod_operator::backup::{self, Target};
@@ -171,7 +172,13 @@ impl World {
             let host = Host::add();
             let address = format!("{}:2379", host.address());
             self.old.push(Caller::Gateway(address.clone()));
-            host.spawn(async move { Server::bind(&file, &address).await.unwrap().serve().await });
+            host.spawn(async move {
+                Server::bind(&file, vec![ListenConfig::new(&file, &address)], Default::default())
+                    .await
+                    .unwrap()
+                    .serve()
+                    .await
+            });
         }
         self.serves().await;
     }

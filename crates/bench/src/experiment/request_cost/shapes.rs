@@ -340,7 +340,7 @@ async fn users(member: &Member, n: usize) -> Result<Cost> {
         for name in (0..n).map(|number| format!("name-{number}")) {
             let options = Some(UserAddOptions { no_password: true });
             member.call(AuthRoleAddRequest { name: name.clone() }).await?;
-            member.call(AuthUserAddRequest { name, password: String::new(), options }).await?;
+            member.call(AuthUserAddRequest { name, options, ..Default::default() }).await?;
         }
         Ok(n)
     };

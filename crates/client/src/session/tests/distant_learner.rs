@@ -29,7 +29,7 @@ fn is_read_served(peers: [Peer; 3]) -> bool {
     let mut harness = Harness::new();
     let peers = BTreeMap::from_iter((1..).map(|id| NodeId::from(LearnerId(id))).zip(peers));
     harness.slow.extend(peers.keys());
-    harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), ms(60_000));
+    harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), Default::default(), ms(60_000));
 
     let mut dials = BTreeMap::new();
     let mut replies = Vec::new();

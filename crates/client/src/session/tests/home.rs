@@ -60,7 +60,7 @@ impl Scene {
         }
         if self.is_active && !self.has_query {
             let query = QueryRequest::Look(RangeQuery::read_barrier(0));
-            harness.session.query(1, query, harness.now + ms(5_000));
+            harness.session.query(1, query, Default::default(), harness.now + ms(5_000));
             self.has_query = true;
         }
         harness.step();

@@ -18,7 +18,7 @@ pub(super) fn run(
     for _ in 0..seconds * 1_000 {
         if is_idle {
             let query = QueryRequest::Look(RangeQuery::read_barrier(0));
-            harness.session.query(1, query, harness.now + ms(5_000));
+            harness.session.query(1, query, Default::default(), harness.now + ms(5_000));
         }
         harness.step();
         for (to, message) in std::mem::take(&mut harness.sent) {

@@ -32,7 +32,12 @@ fn a_large_reply_is_awaited_while_it_arrives_and_no_longer() {
     let learner = harness.learner();
     harness.silent.insert(learner);
     harness.session.read(1, "k".into(), Consistency::Linearizable, ms(60_000));
-    harness.session.query(2, QueryRequest::Look(RangeQuery::rights(Consistency::Stale)), ms(60_000));
+    harness.session.query(
+        2,
+        QueryRequest::Look(RangeQuery::rights(Consistency::Stale)),
+        Default::default(),
+        ms(60_000),
+    );
     assert_eq!(repeats(&mut harness, |session, now| session.on_transfer(learner, now)), 0);
     assert!(!harness.hung_up.contains(&learner));
     harness.advance(ms(1_500));

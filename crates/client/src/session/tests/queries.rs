@@ -31,6 +31,7 @@ fn a_late_reply_does_not_advance_the_cursor_of_a_resent_watch() {
     harness.session.query(
         1,
         QueryRequest::Watch(WatchRequest { id: 0, keys: KeyRange::all(), after, at_once: false }),
+        Default::default(),
         ms(0),
     );
     harness.advance(ms(1_010));
@@ -59,7 +60,7 @@ fn i14_more_watches_are_sent_only_when_the_earlier_ones_have_arrived() {
     let after = WatchCursor { revision: Revision(5), more: 0 };
     for request in 0..20_000 {
         let watch = WatchRequest { id: 0, keys: KeyRange::all(), after, at_once: false };
-        harness.session.query(request, QueryRequest::Watch(watch), ms(0));
+        harness.session.query(request, QueryRequest::Watch(watch), Default::default(), ms(0));
     }
     harness.advance(ms(100));
     let (learner, mut sent) = (harness.learner(), 0);
@@ -83,11 +84,16 @@ fn i14_more_watches_are_sent_only_when_the_earlier_ones_have_arrived() {
 fn i20_a_watch_does_not_wait_for_range_queries_without_a_reply() {
     let mut harness = Harness::new();
     for request in 0..5_000 {
-        harness.session.query(request, QueryRequest::Look(RangeQuery::read_barrier(0)), ms(60_000));
+        harness.session.query(
+            request,
+            QueryRequest::Look(RangeQuery::read_barrier(0)),
+            Default::default(),
+            ms(60_000),
+        );
     }
     let after = WatchCursor { revision: Revision(5), more: 0 };
     let watch = WatchRequest { id: 0, keys: KeyRange::all(), after, at_once: false };
-    harness.session.query(5_000, QueryRequest::Watch(watch), ms(0));
+    harness.session.query(5_000, QueryRequest::Watch(watch), Default::default(), ms(0));
     harness.advance(ms(100));
     assert_eq!(sent_queries(&mut harness).0.len(), 1);
 }
@@ -98,7 +104,7 @@ fn without_a_learner_a_query_waits_for_its_deadline_and_nothing_spins() {
     harness.dead = (1..=3).map(|id| LearnerId(id).into()).collect();
     let (consistency, keys, want) = (Consistency::Linearizable, KeyRange::all(), QueryKind::Count);
     let query = RangeQuery { id: 0, consistency, revision: None, keys, limit: 1, want };
-    harness.session.query(1, QueryRequest::Look(query), ms(2_000));
+    harness.session.query(1, QueryRequest::Look(query), Default::default(), ms(2_000));
     harness.advance(ms(1_900));
     assert_eq!(harness.ended(), []);
     harness.advance(ms(200));
@@ -110,7 +116,7 @@ fn a_range_query_is_resent_at_once_when_its_learner_is_gone() {
     let mut harness = Harness::new();
     let (consistency, keys, want) = (Consistency::Linearizable, KeyRange::all(), QueryKind::Count);
     let query = RangeQuery { id: 0, consistency, revision: None, keys, limit: 1, want };
-    harness.session.query(1, QueryRequest::Look(query), ms(60_000));
+    harness.session.query(1, QueryRequest::Look(query), Default::default(), ms(60_000));
     harness.advance(ms(1));
     let (gone, (_, asked)) = (harness.learner(), sent_queries(&mut harness));
     harness.session.on_link_down(gone, "closed".into(), harness.now);
@@ -139,6 +145,7 @@ fn a_client_that_only_watches_notices_that_its_learner_is_silent() {
     harness.session.query(
         1,
         QueryRequest::Watch(WatchRequest { id: 0, keys: KeyRange::all(), after, at_once: false }),
+        Default::default(),
         ms(0),
     );
     harness.advance(ms(10));
@@ -178,6 +185,7 @@ fn progress_probes_stop_when_all_watches_have_ended() {
     harness.session.query(
         1,
         QueryRequest::Watch(WatchRequest { id: 0, keys: KeyRange::all(), after, at_once: false }),
+        Default::default(),
         ms(0),
     );
     harness.advance(ms(10));
@@ -196,7 +204,7 @@ fn a_range_query_that_only_got_busy_replies_fails_as_busy() {
     let mut harness = Harness::new();
     let (consistency, keys, want) = (Consistency::Linearizable, KeyRange::all(), QueryKind::Count);
     let query = RangeQuery { id: 0, consistency, revision: None, keys, limit: 1, want };
-    harness.session.query(1, QueryRequest::Look(query), ms(2_000));
+    harness.session.query(1, QueryRequest::Look(query), Default::default(), ms(2_000));
     harness.advance(ms(10));
     let id = sent_queries(&mut harness).1[0];
     harness.deliver(
@@ -211,7 +219,7 @@ fn a_range_query_that_only_got_busy_replies_fails_as_busy() {
 #[test]
 fn i26_a_learner_that_answers_range_queries_only_with_busy_is_left() {
     let mut harness = Harness::new();
-    harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), ms(9_000));
+    harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), Default::default(), ms(9_000));
     harness.advance(ms(10));
     let first = harness.learner();
     let has_left = (0..50).any(|_| {
@@ -232,7 +240,7 @@ fn abandoned_watches_are_cancelled_at_the_learner() {
     let after = WatchCursor { revision: Revision(5), more: 0 };
     for request in 1..=2 {
         let watch = WatchRequest { id: 0, keys: KeyRange::all(), after, at_once: false };
-        harness.session.query(request, QueryRequest::Watch(watch), ms(0));
+        harness.session.query(request, QueryRequest::Watch(watch), Default::default(), ms(0));
     }
     harness.advance(ms(10));
     let (watches, _) = sent_queries(&mut harness);
@@ -250,7 +258,12 @@ fn abandoned_watches_are_cancelled_at_the_learner() {
 fn close_ends_all_watches_as_closed() {
     let mut harness = Harness::new();
     let (keys, after) = (KeyRange::all(), WatchCursor::default());
-    harness.session.query(1, QueryRequest::Watch(WatchRequest { id: 0, keys, after, at_once: false }), ms(0));
+    harness.session.query(
+        1,
+        QueryRequest::Watch(WatchRequest { id: 0, keys, after, at_once: false }),
+        Default::default(),
+        ms(0),
+    );
     harness.step();
     harness.session.close(2, harness.now + ms(5_000));
     assert_eq!(harness.session.take_effects(), [Effect::Ended(1, Err(Failure::Closed.into()))]);
@@ -259,7 +272,7 @@ fn close_ends_all_watches_as_closed() {
 #[test]
 fn a_learner_that_scans_its_history_step_by_step_is_kept() {
     let mut harness = Harness::new();
-    harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), ms(9_000));
+    harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), Default::default(), ms(9_000));
     harness.advance(ms(10));
     let first = harness.learner();
     for _ in 0..800 {
@@ -280,12 +293,7 @@ fn progress_extends_a_deadline_only_for_a_query_that_allows_it_and_is_awaited() 
         let mut harness = Harness::new();
         let start = harness.now;
         let options = QueryOptions { progress_timeout, ..QueryOptions::default() };
-        harness.session.begin_query(
-            1,
-            QueryRequest::Look(RangeQuery::read_barrier(0)),
-            options,
-            start + ms(500),
-        );
+        harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), options, start + ms(500));
         while harness.session.query_options(1).is_some() {
             if harness.now <= start + ms(2_000) {
                 harness.session.on_query_progress(1, harness.now, |_| is_awaited);
@@ -302,7 +310,12 @@ fn i26_a_learner_that_answers_writes_but_no_linearizable_read_is_left() {
         let mut harness = Harness::open();
         let first = harness.learner();
         if is_range {
-            harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), ms(60_000));
+            harness.session.query(
+                1,
+                QueryRequest::Look(RangeQuery::read_barrier(0)),
+                Default::default(),
+                ms(60_000),
+            );
         } else {
             harness.session.read(1, "k".into(), Consistency::Linearizable, ms(60_000));
         }
@@ -329,7 +342,7 @@ fn d9_a_reported_compaction_refuses_first_pages_until_the_next_connection() {
         }
         let revision = Revision(revision);
         let query = RangeQuery { revision: Some(revision), ..RangeQuery::read_barrier(0) };
-        harness.session.query(1, QueryRequest::Look(query), ms(60_000));
+        harness.session.query(1, QueryRequest::Look(query), Default::default(), ms(60_000));
         harness.advance(ms(300));
         let id = sent_queries(&mut harness).1.pop().unwrap();
         let sight = QueryResult::Part(RangePage { revision, count: 0, found: Vec::new(), next: None });
@@ -342,7 +355,7 @@ fn d9_a_reported_compaction_refuses_first_pages_until_the_next_connection() {
 #[test]
 fn a_query_is_neither_resent_nor_moved_for_as_long_as_its_learner_reports_it_as_queued() {
     let mut harness = Harness::new();
-    harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), ms(60_000));
+    harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), Default::default(), ms(60_000));
     harness.step();
     let learner = harness.learner();
     let id = sent_queries(&mut harness).1[0];

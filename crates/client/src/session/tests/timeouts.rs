@@ -102,7 +102,7 @@ fn a_quiet_watch_makes_progress_in_a_restored_cluster_with_lower_revisions() {
         harness.session.on_cluster_replaced(harness.now);
         let watch =
             WatchRequest { id: 0, keys: KeyRange::all(), after: WatchCursor::default(), at_once: false };
-        harness.session.query(1, QueryRequest::Watch(watch), ms(0));
+        harness.session.query(1, QueryRequest::Watch(watch), Default::default(), ms(0));
         for _ in 0..25 {
             harness.advance(ms(100));
             for (from, message) in std::mem::take(&mut harness.sent) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use synod_client::{CallError, Client, Endpoints, KeyRange, Options};
+use synod_gateway::ListenConfig;
 use synod_gateway::Server;
 use synod_link::host::{self, Host};
 use synod_protocol::Cluster;
@@ -78,7 +79,13 @@ impl Applications {
             let address = format!("{}:2379", Host::current().address());
             callers.push(("gateway", Caller::Gateway(address.clone())));
             let file = file.clone();
-            host::spawn(async move { Server::bind(&file, &address).await.unwrap().serve().await });
+            host::spawn(async move {
+                Server::bind(&file, vec![ListenConfig::new(&file, &address)], Default::default())
+                    .await
+                    .unwrap()
+                    .serve()
+                    .await
+            });
         }
         if errors.is_empty() { Ok(Applications { callers }) } else { Err(errors.join("; ")) }
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use synod_client::{Client, KeyRange, Options};
+use synod_gateway::ListenConfig;
 use synod_gateway::Server;
 use synod_link::host::{self, Host};
 use synod_operator::bootstrap;
@@ -101,7 +102,13 @@ fn s13_a_gateway_that_refuses_a_cluster_names_it_before_its_callers_leave() {
         let address = format!("{}:2379", host.address());
         let file = world.file();
         let listened = address.clone();
-        host.spawn(async move { Server::bind(&file, &listened).await.unwrap().serve().await });
+        host.spawn(async move {
+            Server::bind(&file, vec![ListenConfig::new(&file, &listened)], Default::default())
+                .await
+                .unwrap()
+                .serve()
+                .await
+        });
         assert!(Caller::Gateway(address.clone()).is_served_in_time(PRODUCTION).await);
 
         world.give_all_hosts_to_staging().await;
