@@ -1,7 +1,9 @@
 //! Talks to a daemon without the client library, as anybody could who can reach its port.
 
 use std::time::Duration;
+use synod_operator::ScopedCluster;
 
+use synod_link::Scope;
 use synod_link::{ByteStream, Link, LinkError, PendingLink, Socket, host};
 use synod_protocol::message::Status;
 use synod_protocol::transport::handshake::{Greeting, Hello};
@@ -17,7 +19,7 @@ pub async fn raw_stream(cluster: &Cluster, to: NodeId) -> ByteStream {
 
 /// Shakes hands with `to` as a new client.
 pub async fn connect(cluster: &Cluster, to: NodeId) -> Result<Link, LinkError> {
-    synod_link::dial(cluster, &Hello::new(ClientId(host::random()), to, cluster), TIMEOUT).await
+    Scope::AnyCluster.dial(cluster, &Hello::new(ClientId(host::random()), to, cluster), TIMEOUT).await
 }
 
 /// Shakes hands with `to` as `node`, which isn't running: the test confirms the call at its
@@ -26,7 +28,7 @@ pub async fn dial_as(node: NodeId, cluster: &Cluster, to: NodeId) -> Result<Link
     let listener = TcpListener::bind(cluster.address(node).expect("it stands in the cluster file")).await?;
     let hello = Hello { call: host::random(), ..Hello::new(node, to, cluster) };
     tokio::select! {
-        link = synod_link::dial(cluster, &hello, TIMEOUT) => link,
+        link = Scope::AnyCluster.dial(cluster, &hello, TIMEOUT) => link,
         error = vouch(cluster, &listener, &hello) => Err(error),
     }
 }
@@ -48,5 +50,5 @@ async fn vouch(cluster: &Cluster, listener: &TcpListener, hello: &Hello) -> Link
 
 /// The status of `node`; `None` if it doesn't answer.
 pub async fn status(cluster: &Cluster, node: NodeId) -> Option<Status> {
-    synod_operator::rpc::status(cluster, node, TIMEOUT).await.ok()
+    ScopedCluster::of(cluster).status(node, TIMEOUT).await.ok()
 }

@@ -15,6 +15,7 @@ mod flight_recorder;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use synod_link::Scope;
 use synod_link::{Link, LinkError, PendingLink};
 use synod_process::{ConnectionId, Maintenance, Network, RateLimitedCounter};
 use synod_protocol::membership::disk_positions::DiskPositions;
@@ -200,7 +201,7 @@ impl TestCluster {
     async fn call(&self, own: Hello, to: impl Into<NodeId>) -> Result<Link, LinkError> {
         let hello = Hello { to: to.into(), call: rand::random(), ..own };
         let index = self.cluster.nodes().position(|(other, _)| other == hello.from);
-        let dialed = synod_link::dial(&self.cluster, &hello, TEST_TIMEOUT);
+        let dialed = Scope::AnyCluster.dial(&self.cluster, &hello, TEST_TIMEOUT);
         match index.and_then(|index| self.listeners[index].as_ref()) {
             None => dialed.await,
             Some(listener) => tokio::select! {

@@ -52,20 +52,11 @@ pub struct WatchStream {
 }
 
 impl EtcdClient {
-    /// Connects to `endpoint`, which is `HOST:PORT`, a URL, or a comma-separated list of these.
-    /// From a list, the first endpoint that accepts the connection is used.
+    /// Connects to `endpoint`, with the TLS settings and the user credentials in `options`.
     ///
     /// # Errors
-    /// If `endpoint` is malformed or unreachable.
-    pub async fn connect(endpoint: &str) -> Result<EtcdClient> {
-        EtcdClient::connect_with(endpoint, &ConnectOptions::default()).await
-    }
-
-    /// Like `connect`, but with the TLS settings and the user credentials in `options`.
-    ///
-    /// # Errors
-    /// As [`EtcdClient::connect`], and if the credentials can't be read or are refused.
-    pub async fn connect_with(endpoint: &str, options: &ConnectOptions) -> Result<EtcdClient> {
+    /// If `endpoint` is malformed or unreachable, or if the credentials can't be read or are refused.
+    pub async fn connect(endpoint: &str, options: &ConnectOptions) -> Result<EtcdClient> {
         let mut channels = Vec::new();
         let mut first = Err(anyhow::anyhow!("no etcd endpoint was given"));
         for address in endpoint.split(',').map(str::trim).filter(|address| !address.is_empty()) {

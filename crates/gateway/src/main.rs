@@ -146,7 +146,7 @@ async fn run(flags: Flags) -> Result<()> {
         Some(Command::Import { endpoint, what, options }) => {
             tell_operator(&format!("importing into the cluster {:?} ({})", cluster.name, file.display()));
             let prepare = async {
-                let source = EtcdClient::connect_with(&endpoint, &options).await?;
+                let source = EtcdClient::connect(&endpoint, &options).await?;
                 Import::form(&cluster, &source, &what, tell_operator).await?;
                 Import::prepare(cluster, source, &what).await
             };
@@ -158,7 +158,7 @@ async fn run(flags: Flags) -> Result<()> {
         }
         Some(Command::Compare { endpoint, prefix, options, without_revisions, without_authentication }) => {
             let compare = async {
-                let source = EtcdClient::connect_with(&endpoint, &options).await?;
+                let source = EtcdClient::connect(&endpoint, &options).await?;
                 compare(cluster, &source, prefix.into(), !without_revisions, !without_authentication).await
             };
             let is_same = stop

@@ -86,7 +86,20 @@ impl Scope {
         Err(io::Error::other(why).into())
     }
 
-    /// See [`discover_members`].
+    /// Asks every process of `cluster` for its roster, and returns the newest roster. Waits until a
+    /// Phase-1 quorum of that roster's acceptors has replied, or else for the replies that arrive
+    /// within `timeout`. Returns `None` if no process knows a roster.
+    ///
+    /// If the scope has no cluster yet and several clusters answer, they are ranked by these
+    /// criteria, in order:
+    ///
+    /// 1. A successor is preferred to the cluster that it replaced.
+    /// 2. A cluster with the name in the cluster file is preferred.
+    /// 3. A cluster that has a quorum, or could still get one, is preferred.
+    /// 4. The cluster with more of the file's addresses is preferred.
+    ///
+    /// The result is `None` if the best clusters tie. It may also be `None` if the best cluster
+    /// runs at only a minority of the file's addresses.
     pub async fn discover_members(
         &self,
         cluster: &Cluster,
@@ -97,7 +110,9 @@ impl Scope {
         Box::pin(Survey::new(affiliation, cluster, from, timeout).find_members()).await
     }
 
-    /// See [`dial_member`].
+    /// Connects the client `from` to the member `to`. Tries the member's address in the cluster
+    /// `file` and its address among the `current` members, because either may be outdated. Returns
+    /// the connection, and the address that answered.
     pub async fn dial_member<'a>(
         &self,
         file: &'a Cluster,
@@ -129,7 +144,9 @@ impl Scope {
         select_ok(clusters.zip(0..).map(attempt)).await.map(|(reached, _)| reached)
     }
 
-    /// See [`locate_members`].
+    /// Returns a copy of the cluster `file` that lists the members of `rosters`. Each member gets
+    /// its address from the rosters, unless it answers at its address in `file`. An answer is
+    /// ignored if it comes from a formed acceptor whose disk isn't the one in the roster.
     pub async fn locate_members(
         &self,
         file: &Cluster,
@@ -156,49 +173,4 @@ impl Scope {
         }
         file.with_rosters(&Rosters::formed(found), None)
     }
-}
-
-/// Connects to the node `hello.to`. A `cluster` that was obtained from a client or from discovery
-/// is tied to one cluster ID. In that case, the dial fails if it reaches a process of any other
-/// cluster.
-pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
-    Scope::of(cluster).dial(cluster, hello, timeout).await
-}
-
-/// Asks every process of `cluster` for its roster, and returns the newest roster. Waits until a
-/// Phase-1 quorum of that roster's acceptors has replied, or else for the replies that arrive
-/// within `timeout`. Returns `None` if no process knows a roster.
-///
-/// If `cluster` isn't tied to a cluster ID yet and several clusters answer, they are ranked by
-/// these criteria, in order:
-///
-/// 1. A successor is preferred to the cluster that it replaced.
-/// 2. A cluster with the name in the cluster file is preferred.
-/// 3. A cluster that has a quorum, or could still get one, is preferred.
-/// 4. The cluster with more of the file's addresses is preferred.
-///
-/// The result is `None` if the best clusters tie. It may also be `None` if the best cluster runs at
-/// only a minority of the file's addresses.
-pub async fn discover_members(cluster: &Cluster, from: NodeId, timeout: Duration) -> Option<Members> {
-    Scope::of(cluster).discover_members(cluster, from, timeout).await
-}
-
-/// Connects the client `from` to the member `to`. Tries the member's address in the cluster `file`
-/// and its address among the `current` members, because either may be outdated. Returns the
-/// connection, and the address that answered.
-pub async fn dial_member<'a>(
-    file: &'a Cluster,
-    current: &'a Cluster,
-    (from, to): (ClientId, NodeId),
-    timeout: Duration,
-) -> Result<(Link, &'a str), LinkError> {
-    let affiliation = Affiliation::of(current).or_else(|| Affiliation::of(file));
-    affiliation.map_or(Scope::AnyCluster, Scope::Own).dial_member(file, current, (from, to), timeout).await
-}
-
-/// Returns a copy of the cluster `file` that lists the members of `rosters`. Each member gets its
-/// address from the rosters, unless it answers at its address in `file`. An answer is ignored if it
-/// comes from a formed acceptor whose disk isn't the one in the roster.
-pub async fn locate_members(file: &Cluster, rosters: &Rosters, from: ClientId, timeout: Duration) -> Cluster {
-    Scope::of(file).locate_members(file, rosters, from, timeout).await
 }

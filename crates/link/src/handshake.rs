@@ -14,7 +14,7 @@ use crate::evidence::Evidence;
 use crate::local;
 use crate::outbox::Outbox;
 use crate::socket::{Detached, Socket};
-use crate::stream::{self, ByteStream, Incoming, Outgoing, Reader};
+use crate::stream::{self, ByteStream, Outgoing, Reader};
 use crate::tls::{self, Credentials, Mismatch, certified_name, credentials, gateway_credentials, holder};
 use synod_protocol::cluster::Protection;
 use synod_protocol::member_key::{PublicFacts, Trailer};
@@ -24,7 +24,6 @@ use synod_protocol::transport::handshake::{
 };
 use synod_protocol::wire::{self, WireError};
 use synod_protocol::{ClientId, Cluster, Introduction, NodeId, Profile};
-use tokio::io::Join;
 use tokio::net::TcpStream;
 use tokio_util::codec::LengthDelimitedCodecError;
 
@@ -194,19 +193,7 @@ pub(crate) async fn ask_rosters(
     }
 }
 
-/// A connection that carries another protocol, such as HTTP.
-pub type Stream = Join<Incoming, Outgoing>;
-
-/// An inbound connection, by protocol.
-#[derive(Debug)]
-pub enum Inbound {
-    /// A Synod process or client, with its greeting.
-    Greeted(Greeting, Box<PendingLink>),
-    /// An HTTP client. It has a certificate if the connection is encrypted.
-    Web(Stream),
-}
-
-/// [`Inbound`], for any kind of socket.
+/// What has arrived on an inbound connection.
 #[derive(Debug)]
 pub enum Accepted {
     /// A Synod process or client, with its greeting.
@@ -230,14 +217,6 @@ pub struct PendingLink {
 }
 
 /// Accepts an inbound connection to `own`. If it is encrypted, the caller has proved its id.
-pub async fn accept_inbound(cluster: &Cluster, own: NodeId, stream: TcpStream) -> Result<Inbound, LinkError> {
-    Ok(match accept_socket(cluster, own, Socket::Tcp(stream)).await? {
-        Accepted::Greeted(greeting, pending) => Inbound::Greeted(greeting, pending),
-        Accepted::Web(stream) => Inbound::Web(stream::into_tcp(stream)),
-    })
-}
-
-/// [`accept_inbound`], for any kind of socket.
 pub async fn accept_socket(
     cluster: &Cluster,
     own: NodeId,
@@ -338,15 +317,15 @@ impl PendingLink {
         Ok(self.outbox.drain().await?)
     }
 
-    /// Like [`accept_inbound`], but refuses HTTP clients.
+    /// Like [`accept_socket`], but refuses HTTP clients.
     pub async fn accept(
         cluster: &Cluster,
         own: NodeId,
         stream: TcpStream,
     ) -> Result<(Greeting, PendingLink), LinkError> {
-        match accept_inbound(cluster, own, stream).await? {
-            Inbound::Greeted(greeting, pending) => Ok((greeting, *pending)),
-            Inbound::Web(_) => Err(LinkError::OutOfTurn),
+        match accept_socket(cluster, own, Socket::Tcp(stream)).await? {
+            Accepted::Greeted(greeting, pending) => Ok((greeting, *pending)),
+            Accepted::Web(_) => Err(LinkError::OutOfTurn),
         }
     }
 
@@ -494,15 +473,6 @@ impl PendingLink {
 /// Accepts a connection to a gateway, which speaks etcd's protocol. Also returns the actor that the
 /// client's certificate names. For a certificate that is neither this cluster's `client.pem` nor
 /// one of its users', that is a user with the empty name, who may do nothing.
-pub async fn accept_gateway_client(
-    cluster: &Cluster,
-    stream: TcpStream,
-) -> Result<(Stream, Option<Actor>), LinkError> {
-    let (stream, actor) = accept_gateway_socket(cluster, Socket::Tcp(stream)).await?;
-    Ok((stream::into_tcp(stream), actor))
-}
-
-/// [`accept_gateway_client`], for any kind of socket.
 pub async fn accept_gateway_socket(
     cluster: &Cluster,
     stream: Socket,
@@ -511,16 +481,7 @@ pub async fn accept_gateway_socket(
     Ok(with_actor(cluster, open(cluster, stream, tls).await?))
 }
 
-/// Like [`accept_gateway_client`], for a non-blocking Unix socket.
-pub async fn accept_gateway_client_unix(
-    cluster: &Cluster,
-    stream: std::os::unix::net::UnixStream,
-) -> Result<(Stream, Option<Actor>), LinkError> {
-    let (stream, actor) = accept_gateway_unix_socket(cluster, stream).await?;
-    Ok((stream::into_tcp(stream), actor))
-}
-
-/// [`accept_gateway_socket`], for a non-blocking Unix socket.
+/// Like [`accept_gateway_socket`], for a non-blocking Unix socket.
 pub async fn accept_gateway_unix_socket(
     cluster: &Cluster,
     stream: std::os::unix::net::UnixStream,

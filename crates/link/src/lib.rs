@@ -34,7 +34,6 @@ pub use affiliation::Affiliation;
 pub use connection::{Frame, FrameReader, Link, Received};
 #[doc(hidden)]
 pub use discovery::Scope;
-pub use discovery::{dial, dial_member, discover_members, locate_members};
 pub use dns::connect;
 #[doc(hidden)]
 pub use dns::{has_stopped_resolving, lookup_failure};
@@ -46,10 +45,7 @@ pub use handshake::{
     Accepted, accept_detached, accept_gateway_socket, accept_gateway_unix_socket, accept_socket,
     send_introduced,
 };
-pub use handshake::{
-    Inbound, PendingLink, Stream, accept_gateway_client, accept_gateway_client_unix, accept_inbound,
-    call_back, fetch_members, send_greeting, send_stop, with_timeout,
-};
+pub use handshake::{PendingLink, call_back, fetch_members, send_greeting, send_stop, with_timeout};
 pub use listener::Listener;
 #[doc(hidden)]
 pub use local::{LocalPort, local_learner, over_network};
@@ -63,9 +59,9 @@ pub use seed::describe_cluster;
 pub use seed::{describe_cluster_observed, facts_at, members_at, with_lineage};
 #[doc(hidden)]
 pub use socket::{Detached, Socket, sockets_of};
+pub use stream::Outgoing;
 #[doc(hidden)]
 pub use stream::{ByteStream, Reader};
-pub use stream::{Incoming, Outgoing};
 #[doc(hidden)]
 pub use survey::{last_call, last_call_for, other_clusters, warn_of_other_clusters};
 #[doc(hidden)]

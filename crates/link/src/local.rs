@@ -18,8 +18,8 @@ use crate::socket::Detached;
 use crate::stream::{self, Outgoing, Reader};
 
 tokio::task_local! {
-    /// Set within [`over_network`]. This is a task-local and not a parameter, because a dial passes
-    /// through functions of the public API, whose signatures can't change.
+    /// Set within [`over_network`]. This is a task-local and not a parameter, because it
+    /// applies to every dial of a whole procedure.
     static USES_NETWORK: ();
 }
 

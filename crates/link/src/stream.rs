@@ -34,15 +34,6 @@ fn lock(tls: &Tls) -> MutexGuard<'_, Connection> {
     tls.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The read half of a TCP connection.
-#[derive(Debug)]
-pub enum Incoming {
-    /// Plaintext.
-    Plain(OwnedReadHalf),
-    /// TLS.
-    Encrypted(BufReader<OwnedReadHalf>, Tls),
-}
-
 /// The read half of any connection.
 #[derive(Debug)]
 pub struct Reader(ReadHalf);
@@ -177,13 +168,6 @@ async fn shake_hands(
     Ok((Arc::clone(&tls), Outgoing { half, tls: Some(tls) }))
 }
 
-impl Incoming {
-    /// Whether it is encrypted. Then the other side has a certificate.
-    pub fn is_encrypted(&self) -> bool {
-        matches!(self, Incoming::Encrypted(..))
-    }
-}
-
 impl Reader {
     fn tls(&self) -> Option<&Tls> {
         match &self.0 {
@@ -252,17 +236,6 @@ impl Socket {
     }
 }
 
-/// The same stream in the released type. It must have been a TCP socket, and not been read.
-pub(crate) fn into_tcp(stream: ByteStream) -> Join<Incoming, Outgoing> {
-    let (Reader(half), outgoing) = stream.into_inner();
-    let incoming = match half {
-        ReadHalf::Plain(half) => Incoming::Plain(half),
-        ReadHalf::Encrypted(read, tls) => Incoming::Encrypted(read.socket, tls),
-        ReadHalf::Memory(..) | ReadHalf::Pipe(_) => unreachable!("a TCP socket has TCP halves"),
-    };
-    tokio::io::join(incoming, outgoing)
-}
-
 impl AsyncRead for Reader {
     #[inline]
     fn poll_read(
@@ -280,19 +253,6 @@ impl AsyncRead for Reader {
             }
             ReadHalf::Memory(half, None) => Pin::new(half).poll_read(context, into),
             ReadHalf::Memory(half, Some(tls)) => poll_decrypt(half, tls, context, into),
-        }
-    }
-}
-
-impl AsyncRead for Incoming {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Incoming::Plain(half) => Pin::new(half).poll_read(context, into),
-            Incoming::Encrypted(read, tls) => poll_decrypt(read, tls, context, into),
         }
     }
 }

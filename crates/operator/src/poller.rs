@@ -49,7 +49,7 @@ pub trait PollHandler: Sync {
 }
 
 impl ScopedCluster {
-    /// See [`StatusPoller::new`].
+    /// Polls `nodes`. Connecting may take `timeout`, and so may each reply.
     pub fn poller<N>(&self, nodes: impl IntoIterator<Item = N>, timeout: Duration) -> StatusPoller<'_, N> {
         StatusPoller {
             cluster: self,
@@ -59,28 +59,18 @@ impl ScopedCluster {
         }
     }
 
-    /// See [`StatusPoller::members`].
+    /// Polls every acceptor, proposer and learner, but no observer.
     pub fn poller_of_members(&self, timeout: Duration) -> StatusPoller<'_> {
         self.poller(self.nodes().map(|(node, _)| node), timeout)
     }
 
-    /// See [`StatusPoller::members_and_observers`].
+    /// Polls every process of the cluster.
     pub fn poller_of_all(&self, timeout: Duration) -> StatusPoller<'_> {
         self.poller(self.nodes().chain(self.observers()).map(|(node, _)| node), timeout)
     }
 }
 
 impl<'a> StatusPoller<'a> {
-    /// Polls every acceptor, proposer and learner, but no observer.
-    pub fn members(cluster: &'a Cluster, timeout: Duration) -> Self {
-        Self::new(cluster, cluster.nodes().map(|(node, _)| node), timeout)
-    }
-
-    /// Polls every process of the cluster.
-    pub fn members_and_observers(cluster: &'a Cluster, timeout: Duration) -> Self {
-        Self::new(cluster, cluster.nodes().chain(cluster.observers()).map(|(node, _)| node), timeout)
-    }
-
     /// Polls each process at the handler's pace over a persistent connection, and reconnects after
     /// errors. It runs until the future is dropped.
     pub async fn continuously(&self, handler: &impl PollHandler) {
@@ -91,19 +81,8 @@ impl<'a> StatusPoller<'a> {
     /// `clusters` is a new member list, of which `is_polled` selects the members to poll. A process
     /// keeps its connection as long as its address stays the same. When a process leaves the list,
     /// the handler gets [`RpcError::Closed`] for it.
-    pub async fn follow(
-        clusters: impl Stream<Item = Cluster>,
-        is_polled: impl Fn(NodeId) -> bool,
-        timeout: Duration,
-        handler: &impl PollHandler,
-    ) {
-        Self::follow_scoped(clusters.map(|cluster| ScopedCluster::of(&cluster)), is_polled, timeout, handler)
-            .await;
-    }
-
-    /// See [`StatusPoller::follow`].
     #[doc(hidden)]
-    pub async fn follow_scoped(
+    pub async fn follow(
         clusters: impl Stream<Item = ScopedCluster>,
         is_polled: impl Fn(NodeId) -> bool,
         timeout: Duration,
@@ -170,11 +149,6 @@ impl<'a> StatusPoller<'a> {
 }
 
 impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
-    /// Polls `nodes`. Connecting may take `timeout`, and so may each reply.
-    pub fn new(cluster: &'a Cluster, nodes: impl IntoIterator<Item = N>, timeout: Duration) -> Self {
-        StatusPoller { cluster, scope: Scope::of(cluster), nodes: nodes.into_iter().collect(), timeout }
-    }
-
     /// Connects to every process, and runs `request` on each connection.
     pub async fn once<T, F>(&self, request: impl Fn(Connection) -> F) -> Vec<(N, Result<T, RpcError>)>
     where

@@ -82,40 +82,9 @@ impl From<LinkError> for RpcError {
     }
 }
 
-/// Asks `node` for its status.
-pub async fn status(cluster: &Cluster, node: NodeId, timeout: Duration) -> Result<Status, RpcError> {
-    ScopedCluster::of(cluster).status(node, timeout).await
-}
-
-/// Sends a step of formation to `acceptor`. Returns the acceptor's state afterwards, and its reason
-/// if it has refused the step.
-pub async fn form(
-    cluster: &Cluster,
-    acceptor: AcceptorId,
-    step: FormStep,
-    timeout: Duration,
-) -> Result<(Formation, Option<String>), RpcError> {
-    ScopedCluster::of(cluster).form(acceptor, step, timeout).await
-}
-
-/// Asks `proposer` to start a reconfiguration, or to report its progress. The request is
-/// idempotent.
-pub async fn reconfigure(
-    cluster: &Cluster,
-    proposer: ProposerId,
-    reconfig: ReconfigRequest,
-    timeout: Duration,
-) -> Result<ReconfigReply, RpcError> {
-    ScopedCluster::of(cluster).reconfigure(proposer, reconfig, timeout).await
-}
-
-/// Connects to `node`. Connecting may take `timeout`, and so may the wait for each reply to begin.
-pub async fn connect(cluster: &Cluster, node: NodeId, timeout: Duration) -> Result<Connection, RpcError> {
-    ScopedCluster::of(cluster).connect(node, timeout).await
-}
-
 impl ScopedCluster {
-    /// See [`connect`].
+    /// Connects to `node`. Connecting may take `timeout`, and so may the wait for each reply to
+    /// begin.
     pub async fn connect(&self, node: NodeId, timeout: Duration) -> Result<Connection, RpcError> {
         Connection::open(self.scope(), self, node, timeout).await
     }
@@ -134,12 +103,13 @@ impl ScopedCluster {
         Ok(Connection { link, scope, timeout })
     }
 
-    /// See [`status`].
+    /// Asks `node` for its status.
     pub async fn status(&self, node: NodeId, timeout: Duration) -> Result<Status, RpcError> {
         self.connect(node, timeout).await?.status().await
     }
 
-    /// See [`form`].
+    /// Sends a step of formation to `acceptor`. Returns the acceptor's state afterwards, and its
+    /// reason if it has refused the step.
     pub async fn form(
         &self,
         acceptor: AcceptorId,
@@ -149,7 +119,8 @@ impl ScopedCluster {
         self.connect(acceptor.into(), timeout).await?.form(step).await
     }
 
-    /// See [`reconfigure`].
+    /// Asks `proposer` to start a reconfiguration, or to report its progress. The request is
+    /// idempotent.
     pub async fn reconfigure(
         &self,
         proposer: ProposerId,

@@ -5,9 +5,8 @@
 //! scope has an *affiliation*: the shared record of which cluster that is.
 //!
 //! This crate's requests and polls are methods of `ScopedCluster`, so they can't be made without a
-//! scope. But the functions of the stable public API take a plain [`Cluster`]. To get the scope
-//! through those functions, it is attached to each `Cluster` that this type hands out.
-//! [`ScopedCluster::of`] reads it back.
+//! scope. The scope is also part of the identity of each [`Cluster`] that this type hands out, for
+//! example to a client. [`ScopedCluster::of`] reads it back.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -45,13 +44,12 @@ impl ScopedCluster {
         ScopedCluster::new(cluster, Scope::AnyCluster)
     }
 
-    /// The addresses of `cluster`, in the scope that is attached to it. Use this for a `Cluster`
-    /// that was passed to a function of the public API.
+    /// The addresses of `cluster`, in the scope that is attached to it.
     pub fn of(cluster: &Cluster) -> ScopedCluster {
         ScopedCluster::new(cluster, Scope::of(cluster))
     }
 
-    /// A `Cluster` with this scope attached, for public functions that take a cluster by value.
+    /// A `Cluster` with this scope attached, for functions that take a cluster by value.
     pub fn to_cluster(&self) -> Cluster {
         self.cluster.clone()
     }
@@ -98,12 +96,12 @@ impl ScopedCluster {
         new
     }
 
-    /// See [`synod_link::discover_members`].
+    /// See [`Scope::discover_members`].
     pub async fn discover_members(&self, timeout: Duration) -> Option<Members> {
         self.scope.discover_members(self, ClientId(host::random()).into(), timeout).await
     }
 
-    /// See [`synod_link::locate_members`].
+    /// See [`Scope::locate_members`].
     pub async fn locate_members(&self, rosters: &Rosters, timeout: Duration) -> ScopedCluster {
         self.with_cluster(&self.scope.locate_members(self, rosters, ClientId(host::random()), timeout).await)
     }

@@ -69,7 +69,7 @@ impl Intake {
         let queued = match self.fair_queue.admit(from, propose, count, pipeline.free_space(tuning), tuning) {
             Admission::Immediate => {
                 self.renewals.on_admitted(&propose.commands);
-                pipeline.enqueue_counted(from, propose.tag, &propose.commands, count, tuning)
+                pipeline.enqueue(from, propose.tag, &propose.commands, count, tuning)
             }
             Admission::Queued => {
                 self.renewals.on_queued(&propose.commands);
@@ -98,7 +98,7 @@ impl Intake {
                 Err(busy(tuning))
             } else {
                 self.renewals.on_admitted(&propose.commands);
-                pipeline.enqueue_counted(from, propose.tag, &propose.commands, count, tuning)
+                pipeline.enqueue(from, propose.tag, &propose.commands, count, tuning)
             };
 
             if let Err(reason) = queued {

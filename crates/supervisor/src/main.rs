@@ -386,7 +386,7 @@ async fn run(command: Command) -> Result<ExitCode> {
             let torture = Torture { trial, lasts: minutes, round, only, lying_disks };
             match earlier_bin_dir {
                 Some(earlier) => torture::run_with_upgrade(torture, &earlier, upgrade_round).await,
-                None => torture::run_with_servers(torture, &servers).await,
+                None => torture::run(torture, &servers).await,
             }
         }
     }

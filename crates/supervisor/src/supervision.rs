@@ -22,6 +22,6 @@ pub(crate) use members::MemberTracker;
 #[doc(hidden)]
 pub use readiness::announce;
 pub use restart_backoff::{Backoff, Restart};
-pub use status_poller::{LeaderTracker, Observation, serves, start_polling};
+pub use status_poller::{LeaderTracker, Observation, serves};
 pub use supervisor::{ClusterState, Supervisor};
 pub(crate) use tolerance::Tolerance;

@@ -12,7 +12,7 @@
 //! from other learners.
 //!
 //! [`run_with_upgrade`] adds upgrades and downgrades of processes to the faults (`mixed_version`).
-//! [`run_with_servers`] runs some or all roles in servers.
+//! [`run`] runs some or all roles in servers.
 
 mod fault_catalog;
 mod fault_order;
@@ -78,18 +78,12 @@ pub struct Torture {
 
 /// Tortures a new cluster, and writes the report.
 ///
-/// # Errors
-/// If the cluster can't be started or formed.
-pub async fn run(torture: Torture) -> Result<ExitCode> {
-    run_with_servers(torture, &[]).await
-}
-
-/// Like [`run`], but for each of `ids`, one `synod-server` runs the roles with that id. A kill, a
-/// pause or a network fault that is drawn for a role hits its whole server. Disks fail one by one.
+/// For each of `ids`, one `synod-server` runs the roles with that id. A kill, a pause or a network
+/// fault that is drawn for a role hits its whole server. Disks fail one by one.
 ///
 /// # Errors
-/// As for [`run`], and if no role has one of the ids.
-pub async fn run_with_servers(torture: Torture, ids: &[u16]) -> Result<ExitCode> {
+/// If the cluster can't be started or formed, or if no role has one of the ids.
+pub async fn run(torture: Torture, ids: &[u16]) -> Result<ExitCode> {
     run_releases(torture, ids, None, None).await
 }
 

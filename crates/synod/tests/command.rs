@@ -15,7 +15,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
 use support::fake::{Fake, prepared};
-use synod_operator::{StatusPoller, bootstrap};
+use synod_operator::ScopedCluster;
+use synod_operator::bootstrap;
 use synod_protocol::AcceptorId;
 use synod_protocol::message::Formation;
 
@@ -255,7 +256,8 @@ async fn a_cluster_is_formed_once_and_an_unfinished_formation_is_finished() {
 #[tokio::test]
 async fn the_status_poller_polls_until_a_condition_holds_or_the_deadline_passes() {
     let fake = Fake::start().await;
-    let acceptors = || StatusPoller::new(&fake.cluster, [3, 1, 2].map(AcceptorId), Duration::from_secs(30));
+    let cluster = ScopedCluster::of(&fake.cluster);
+    let acceptors = || cluster.poller([3, 1, 2].map(AcceptorId), Duration::from_secs(30));
     let (interval, now) = (Duration::from_millis(1), tokio::time::Instant::now());
     let mut polls = 0;
     let poller = acceptors();

@@ -1,5 +1,6 @@
 //! The traces of processes: the path of one put, and who took over after a leader was killed.
 
+use synod_operator::ScopedCluster;
 use synod_protocol::trace::events::{TraceEventKind, TraceReply, TraceRequest};
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{AcceptorId, LearnerId, NodeId};
@@ -8,8 +9,7 @@ use synod_tests::{DEADLINE, Daemons};
 use crate::command::synod;
 
 async fn events(daemons: &Daemons, node: impl Into<NodeId>) -> Option<TraceReply> {
-    let mut conversation =
-        synod_operator::rpc::connect(&daemons.cluster, node.into(), DEADLINE).await.ok()?;
+    let mut conversation = ScopedCluster::of(&daemons.cluster).connect(node.into(), DEADLINE).await.ok()?;
     conversation.events(TraceRequest { every: u64::MAX, ..TraceRequest::default() }).await.ok()
 }
 

@@ -6,6 +6,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use synod_operator::ScopedCluster;
 
 use synod_client::{Client, Options};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
@@ -209,7 +210,8 @@ async fn a_process_that_still_loads_lives_and_asks_for_time_and_keeps_its_caller
         assert!(code == 503 && text.contains("loading its data"), "{code} {text}");
         writeln!(slow.stdin.as_ref().unwrap()).unwrap();
     };
-    tokio::join!(synod_operator::rpc::status(&daemons.cluster, p1, DEADLINE), probes).0.unwrap();
+    let cluster = ScopedCluster::of(&daemons.cluster);
+    tokio::join!(cluster.status(p1, DEADLINE), probes).0.unwrap();
     assert!(slow.wait().unwrap().success());
 }
 

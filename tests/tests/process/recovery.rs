@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use synod_client::KeyRange;
+use synod_operator::ScopedCluster;
 use synod_operator::membership::Edit;
 use synod_protocol::message::{AcceptorStatus, Status};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId, Revision};
@@ -282,8 +283,7 @@ async fn s12_one_lost_vote_is_noticed_after_all_have_restarted_and_an_empty_disk
     client.put("k", "1").await.unwrap();
     until_held(&daemons, &A[..3]).await;
     let head = async |daemons: &Daemons, id: AcceptorId| {
-        let connected =
-            synod_operator::rpc::connect(&daemons.cluster, id.into(), synod_tests::DEADLINE).await;
+        let connected = ScopedCluster::of(&daemons.cluster).connect(id.into(), synod_tests::DEADLINE).await;
         connected.unwrap().votes(synod_protocol::Slot::ZERO).await.unwrap().unwrap()
     };
     let reached = head(&daemons, A[0]).await.disk;

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use rustix::process::Signal;
 use synod_client::{Client, Options};
-use synod_protocol::cluster::Settings;
 use synod_protocol::{Cluster, NodeId, ProposerId};
 use synod_tests::{DEADLINE, Daemons, command};
 

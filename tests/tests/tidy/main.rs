@@ -7,7 +7,6 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
-mod dials;
 mod files;
 mod paxos_core;
 mod readmes;

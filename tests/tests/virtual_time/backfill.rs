@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use synod_client::{Client, KeyRange};
+use synod_operator::ScopedCluster;
 use synod_operator::membership::{self, Edit};
 use synod_protocol::random::Random;
 use synod_protocol::{HistoryExtent, LearnerId, Revision};
@@ -37,8 +38,7 @@ async fn write(daemons: &Daemons) -> Client {
 
 async fn wait_for_extent(daemons: &Daemons, id: LearnerId, holds: impl Fn(HistoryExtent) -> bool) {
     let extent = async |daemons: &Daemons| {
-        let mut connection =
-            synod_operator::rpc::connect(&daemons.cluster, id.into(), DEADLINE).await.ok()?;
+        let mut connection = ScopedCluster::of(&daemons.cluster).connect(id.into(), DEADLINE).await.ok()?;
         connection.freshness().await.ok()??.history.filter(|extent| holds(*extent))
     };
     daemons.wait_for("the backfill", extent).await;

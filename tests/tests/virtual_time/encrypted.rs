@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::version::TLS12;
 use rustls::{ALL_VERSIONS, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use synod_link::Scope;
 use synod_link::{CA_FILE, Listener, accept_socket, certified_name, holder};
 use synod_operator::certificates::{self, AUTHORITY_KEY};
 use synod_protocol::cluster::Protection;
@@ -230,7 +231,8 @@ fn no_caller_is_served_without_the_certificate_of_its_name() {
 
         // Without encryption, and with a process that has none.
         let plain = Cluster { protection: Protection::OwnHost, ..cluster.clone() };
-        let error = synod_link::dial(&plain, &Hello::new(client, A1, &plain), DEADLINE).await.unwrap_err();
+        let error =
+            Scope::AnyCluster.dial(&plain, &Hello::new(client, A1, &plain), DEADLINE).await.unwrap_err();
         println!("a plain caller is told: {error}");
         steady.finish_well().await;
         // A daemon that dials a1 again would take the place of this caller.
@@ -241,7 +243,7 @@ fn no_caller_is_served_without_the_certificate_of_its_name() {
             accept_socket(&plain, A1, stream).await.map(drop)
         };
         let hello = Hello::new(client, A1, &cluster);
-        let (called, heard) = tokio::join!(synod_link::dial(&cluster, &hello, DEADLINE), accepts);
+        let (called, heard) = tokio::join!(Scope::AnyCluster.dial(&cluster, &hello, DEADLINE), accepts);
         assert!(called.is_err() && heard.is_err(), "{called:?}, {heard:?}");
     });
 }
@@ -268,7 +270,7 @@ fn nobody_passes_for_an_acceptor_with_a_clients_certificate() {
                 let stream = listener.accept_socket().await?.0.into_stream()?;
                 TlsAcceptor::from(Arc::new(config)).accept(stream).await?.read_u8().await
             };
-            let (called, heard) = tokio::join!(synod_link::dial(&cluster, &hello, DEADLINE), hears);
+            let (called, heard) = tokio::join!(Scope::AnyCluster.dial(&cluster, &hello, DEADLINE), hears);
             called.unwrap_err();
             assert_eq!(heard.is_ok(), is_believed, "whether a client greets {}", own.display());
         }

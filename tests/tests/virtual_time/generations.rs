@@ -21,7 +21,6 @@ use synod_operator::archive::{self, Moment};
 use synod_operator::backup::{self, Reader, Target};
 use synod_operator::membership::{self, Edit, MemberAddress};
 use synod_operator::restore::{self, RestoreError, load};
-use synod_protocol::cluster::Settings;
 use synod_protocol::message::KeyRange;
 use synod_protocol::rights::{Access, Actor, RightsChange};
 use synod_protocol::{AcceptorId, ClientId, ClusterVersion, LearnerId, NodeId, ProposerId};

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use synod_link::Scope;
 use synod_link::{Link, LinkError, host};
 use synod_operator::membership;
 use synod_protocol::membership::roster::RosterVersion;
@@ -92,7 +93,8 @@ async fn attack_acceptor(daemons: &Daemons, acceptor: AcceptorId) {
     }
     let ballot = Ballot { round: u64::MAX, proposer: P1, life: 1 };
     let prepare = Message::Acceptor(ToAcceptor::Prepare { ballot, after: Slot::ZERO });
-    say(synod_link::dial(cluster, &pretending(cluster, P1.into(), to), TIMEOUT).await, vec![prepare]).await;
+    say(Scope::AnyCluster.dial(cluster, &pretending(cluster, P1.into(), to), TIMEOUT).await, vec![prepare])
+        .await;
     // A disk that nobody has.
     let now = membership::discover(cluster, TIMEOUT).await.unwrap().rosters.now;
     let mut next_roster = Roster { number: now.number + 1, ..(*now).clone() };
@@ -111,7 +113,7 @@ async fn attack_others(daemons: &Daemons) {
     for from in [1, 2, 9].map(LearnerId) {
         for proposer in cluster.proposers.keys() {
             let hello = pretending(cluster, from.into(), (*proposer).into());
-            say(synod_link::dial(cluster, &hello, TIMEOUT).await, synced()).await;
+            say(Scope::AnyCluster.dial(cluster, &hello, TIMEOUT).await, synced()).await;
         }
     }
     for from in [3, 9].map(LearnerId) {
@@ -120,7 +122,7 @@ async fn attack_others(daemons: &Daemons) {
                 panic!("{learner} is gone")
             };
             let hello = pretending(cluster, from.into(), (*learner).into());
-            say(synod_link::dial(cluster, &hello, TIMEOUT).await, forged(status.applied)).await;
+            say(Scope::AnyCluster.dial(cluster, &hello, TIMEOUT).await, forged(status.applied)).await;
         }
     }
 }

@@ -82,7 +82,7 @@ impl Move {
         let (cluster, address) = (self.to.cluster.clone(), self.etcd.address().to_string());
         let (stop, stopped) = oneshot::channel();
         let import = self.from.hosts.spawn_on(IMPORTER, async move {
-            let source = EtcdClient::connect(&address).await?;
+            let source = EtcdClient::connect(&address, &Default::default()).await?;
             let mut import = Import::prepare(cluster, source, &options).await?;
             import.run_until(async { drop(stopped.await) }).await
         });
@@ -90,7 +90,7 @@ impl Move {
     }
 
     async fn is_same(&self, with_revisions: bool) -> bool {
-        let source = EtcdClient::connect(self.etcd.address()).await.unwrap();
+        let source = EtcdClient::connect(self.etcd.address(), &Default::default()).await.unwrap();
         compare(self.to.cluster.clone(), &source, Bytes::new(), with_revisions, true).await.unwrap()
     }
 

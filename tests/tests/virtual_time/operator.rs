@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use synod_link::Received;
+use synod_operator::ScopedCluster;
 use synod_operator::bootstrap::{self, FormError};
 use synod_operator::membership::{self, Edit};
-use synod_operator::rpc;
 use synod_operator::{MoveError, UpgradeError, move_leader, upgrade};
 use synod_protocol::command::AdminCommand;
 use synod_protocol::message::{FormStep, ToClient};
@@ -99,7 +99,7 @@ fn a_refusal_that_no_race_explains_ends_the_formation() {
         for id in [1, 2, 3].map(AcceptorId) {
             daemons.start(id);
             let same_disk = FormStep::Prepare { formation: 7, disk: DiskId(1) };
-            rpc::form(&daemons.cluster, id, same_disk, DEADLINE).await.unwrap();
+            ScopedCluster::of(&daemons.cluster).form(id, same_disk, DEADLINE).await.unwrap();
         }
 
         let refused = bootstrap::form(&daemons.cluster, DEADLINE, |_, _| {}).await;

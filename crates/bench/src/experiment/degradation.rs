@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde::Serialize;
-use synod_operator::rpc;
+use synod_operator::ScopedCluster;
 use synod_protocol::LearnerId;
 use synod_protocol::message::{LearnerStatus, Status};
 use tokio::task::JoinHandle;
@@ -366,7 +366,7 @@ async fn measure_catch_up(config: &DegradationConfig, degraded: &mut LoadedClust
 }
 
 async fn learner_status(synod: &Synod, learner: LearnerId) -> Option<LearnerStatus> {
-    match rpc::status(&synod.cluster, learner.into(), STATUS_TIMEOUT).await {
+    match ScopedCluster::of(&synod.cluster).status(learner.into(), STATUS_TIMEOUT).await {
         Ok(Status::Learner(status)) => Some(status),
         Ok(Status::Acceptor(_) | Status::Proposer(_)) | Err(_) => None,
     }

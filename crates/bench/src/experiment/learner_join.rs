@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use synod_console::println;
-use synod_operator::StatusPoller;
+use synod_operator::ScopedCluster;
 use synod_protocol::LearnerId;
 use synod_protocol::message::{LearnerStatus, Status};
 use tokio::time::{Instant, sleep};
@@ -237,7 +237,9 @@ pub(crate) async fn wait_for_learner(
     pause: Duration,
     condition: impl Fn(&LearnerStatus) -> bool,
 ) -> Result<LearnerStatus> {
-    let (poller, mut last_reply) = (StatusPoller::new(&synod.cluster, [learner], STATUS_TIMEOUT), None);
+    let cluster = ScopedCluster::of(&synod.cluster);
+    let poller = cluster.poller([learner], STATUS_TIMEOUT);
+    let mut last_reply = None;
     let status = poller.until(pause, Instant::now() + STEP_TIMEOUT, |mut replies| match replies.pop()?.1 {
         Ok(Status::Learner(status)) if condition(&status) => Some(status),
         reply => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
 use synod_client::{Client, Options};
-use synod_operator::rpc;
+use synod_operator::ScopedCluster;
 use synod_protocol::Cluster;
 use synod_protocol::message::Status;
 use tokio::io::AsyncReadExt;
@@ -49,7 +49,7 @@ pub async fn start(synod: &Synod, sessions: usize, dir: &Path) -> Result<Vec<Pro
     let started_at = Instant::now();
     let learner = *synod.cluster.learners.keys().next().context("no learner")?;
     loop {
-        let answer = rpc::status(&synod.cluster, learner.into(), OPEN_TIMEOUT).await?;
+        let answer = ScopedCluster::of(&synod.cluster).status(learner.into(), OPEN_TIMEOUT).await?;
         if matches!(answer, Status::Learner(status) if status.sessions >= sessions as u64) {
             return Ok(processes);
         }

@@ -1,5 +1,6 @@
 //! Admission of connections: which peers are refused, and that the others are unaffected.
 
+use synod_link::Scope;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -31,8 +32,9 @@ async fn s12_foreign_peers_are_refused_and_others_are_unaffected() {
     assert!(matches!(refusal(other_cluster), HandshakeRefusal::OtherCluster { .. }));
     let mut mistaken = net.cluster.clone();
     mistaken.acceptors.insert(AcceptorId(2), net.address(A1));
-    let wrong_address =
-        synod_link::dial(&mistaken, &Hello { to: AcceptorId(2).into(), ..right.clone() }, TEST_TIMEOUT).await;
+    let wrong_address = Scope::AnyCluster
+        .dial(&mistaken, &Hello { to: AcceptorId(2).into(), ..right.clone() }, TEST_TIMEOUT)
+        .await;
     assert_eq!(refusal(wrong_address), HandshakeRefusal::WrongAddress { expected: AcceptorId(2).into() });
     let not_served = net.call(net.hello_of(AcceptorId(2), Some(7)), A1).await;
     assert!(matches!(refusal(not_served), HandshakeRefusal::NotServed { .. }));

@@ -1,6 +1,7 @@
 //! Proposers and learners take part only once a Phase-1 quorum of acceptors has told the same
 //! cluster (S12).
 
+use synod_link::Scope;
 use synod_protocol::ProposerId;
 use synod_protocol::message::{StreamMode, Subscribe, ToProposer};
 
@@ -168,13 +169,14 @@ async fn a_learner_dials_acceptors_proposers_and_lower_learners_and_dials_again(
     }
     // The test calls in l2's name, as if l2 had started again. The acceptor closes the older
     // connection, and l2 calls again.
-    let _again = synod_link::dial(
-        &net.cluster,
-        &second.inspect(|network, _| network.outbound_hello(A1.into())).await,
-        TEST_TIMEOUT,
-    )
-    .await
-    .unwrap();
+    let _again = Scope::AnyCluster
+        .dial(
+            &net.cluster,
+            &second.inspect(|network, _| network.outbound_hello(A1.into())).await,
+            TEST_TIMEOUT,
+        )
+        .await
+        .unwrap();
     assert_eq!(second.next_event().await, Seen::Link(A1.into(), false));
     assert_eq!(second.next_event().await, Seen::Link(A1.into(), true));
 }

@@ -1,5 +1,6 @@
 //! A peer that claims another node's name may send requests, and changes nothing.
 
+use synod_link::Scope;
 use synod_protocol::ProposerId;
 use synod_protocol::message::ToProposer;
 
@@ -10,7 +11,7 @@ const P1: ProposerId = ProposerId(1);
 /// Calls `to` in the name of a node that doesn't know of it.
 async fn impersonate(net: &TestCluster, own: Hello, to: impl Into<NodeId>) -> HandshakeRefusal {
     let hello = Hello { to: to.into(), call: rand::random(), ..own };
-    match synod_link::dial(&net.cluster, &hello, TEST_TIMEOUT).await {
+    match Scope::AnyCluster.dial(&net.cluster, &hello, TEST_TIMEOUT).await {
         Err(LinkError::Refused(refused)) => refused,
         other => panic!("expected a refusal, got {other:?}"),
     }
@@ -36,7 +37,8 @@ async fn an_impostor_replaces_no_connection_and_stops_no_acceptor() {
     }
     // The number of a call to another process proves nothing either.
     let call = proposer.inspect(|network, _| network.outbound_hello(AcceptorId(2).into())).await.call;
-    let relayed = synod_link::dial(&net.cluster, &Hello { to: A1.into(), call, ..as_p1 }, TEST_TIMEOUT).await;
+    let relayed =
+        Scope::AnyCluster.dial(&net.cluster, &Hello { to: A1.into(), call, ..as_p1 }, TEST_TIMEOUT).await;
     assert!(matches!(relayed, Err(LinkError::Refused(HandshakeRefusal::Namesake { .. }))));
 
     let mut client = net.call(net.hello_of(CLIENT, None), A1).await.unwrap();

@@ -589,7 +589,7 @@ impl ClusterPoller {
             self.probe(client),
             self.follow_value_limit(client),
             discover,
-            StatusPoller::follow_scoped(clusters, is_polled, POLL_TIMEOUT, &polls)
+            StatusPoller::follow(clusters, is_polled, POLL_TIMEOUT, &polls)
         );
     }
 

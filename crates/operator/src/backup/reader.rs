@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
 use std::os::unix::fs::FileExt;
-use std::panic::AssertUnwindSafe;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -71,9 +70,7 @@ pub struct Unpacked<R>(Packing<R>);
 #[derive(Debug)]
 enum Packing<R> {
     Plain(BufReader<R>),
-    /// The decoder isn't `UnwindSafe`, but [`Reader`] must be, because its public API promises
-    /// that. The assertion is sound because the decoder shares no state.
-    Gzip(AssertUnwindSafe<Box<MultiGzDecoder<BufReader<R>>>>),
+    Gzip(Box<MultiGzDecoder<BufReader<R>>>),
 }
 
 impl<R: Read> Unpacked<R> {
@@ -82,7 +79,7 @@ impl<R: Read> Unpacked<R> {
         const GZIP_FIRST_BYTE: u8 = 0x1f;
         let mut input = BufReader::new(input);
         if input.fill_buf()?.first() == Some(&GZIP_FIRST_BYTE) {
-            return Ok(Unpacked(Packing::Gzip(AssertUnwindSafe(MultiGzDecoder::new(input).into()))));
+            return Ok(Unpacked(Packing::Gzip(MultiGzDecoder::new(input).into())));
         }
         Ok(Unpacked(Packing::Plain(input)))
     }

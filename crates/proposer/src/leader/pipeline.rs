@@ -161,21 +161,9 @@ impl Pipeline {
         );
     }
 
-    /// Queues a proposal's commands, or returns the reason for refusing them.
-    pub fn enqueue(
-        &mut self,
-        from: NodeId,
-        tag: u64,
-        commands: &Value,
-        tuning: &Tuning,
-    ) -> Result<(), ProposeRefusal> {
-        let count = command::count(commands).ok_or(ProposeRefusal::Malformed)?;
-        self.enqueue_counted(from, tag, commands, count, tuning)
-    }
-
-    /// Like [`Pipeline::enqueue`], for `count` commands that are known to be well-formed.
+    /// Queues a proposal's `count` well-formed commands, or returns the reason for refusing them.
     #[inline]
-    pub(crate) fn enqueue_counted(
+    pub(crate) fn enqueue(
         &mut self,
         from: NodeId,
         tag: u64,

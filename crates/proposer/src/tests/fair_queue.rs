@@ -1,6 +1,7 @@
 //! A8: the leader fills its window by deficit round robin over callers.
 
 use synod_protocol::LeaseId;
+use synod_protocol::command::count;
 use synod_protocol::command::{Call, Operation, SessionId, commands, count, encode_lease_ids, sign_batch};
 use synod_protocol::rights::Actor;
 use synod_protocol::transport::timeouts::RoundTrips;
@@ -167,7 +168,7 @@ fn s9_a_drained_pipeline_names_only_proposals_without_a_slot() {
     let mut pipeline = Pipeline::new(Ballot::NONE, inheritance);
     for tag in 1..=2 {
         let ToProposer::Propose(Propose { commands, .. }) = propose(tag, 2) else { unreachable!() };
-        pipeline.enqueue(C7, tag, &commands, &tuning).unwrap();
+        pipeline.enqueue(C7, tag, &commands, count(&commands).unwrap(), &tuning).unwrap();
     }
     assert_eq!(pipeline.open_slots(&tuning, u64::MAX).len(), 1);
     assert_eq!(pipeline.drain_queue(), [(C7, 2)], "S9: proposal 1 is begun");

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use synod_operator::StatusPoller;
+use synod_operator::ScopedCluster;
 use synod_operator::rpc::Connection;
 use synod_protocol::message::Status;
 use synod_protocol::scrub::ScrubReport;
@@ -46,7 +46,7 @@ impl Survey {
             let scrub = connection.health().await?.and_then(|report| report.scrub);
             Ok((connection.status().await?, scrub.unwrap_or_default()))
         };
-        let replies = StatusPoller::new(&members, nodes, REPLY_TIMEOUT).once(ask).await;
+        let replies = ScopedCluster::of(&members).poller(nodes, REPLY_TIMEOUT).once(ask).await;
         let replies = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?))).collect();
         Survey { members, replies }
     }

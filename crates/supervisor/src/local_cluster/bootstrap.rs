@@ -6,8 +6,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
+use synod_operator::ScopedCluster;
 use synod_operator::rpc::RpcError;
-use synod_operator::{StatusPoller, bootstrap, certificates, rpc};
+use synod_operator::{bootstrap, certificates};
 use synod_protocol::cluster::Protection;
 use synod_protocol::message::{PhaseName, ProposerStatus, Status};
 use synod_protocol::{Cluster, ClusterId, NodeId, ProposerId};
@@ -62,19 +63,15 @@ impl LocalCluster {
 
     /// A node's status, or `None` if it doesn't answer.
     pub async fn status(&self, node: NodeId) -> Option<Status> {
-        rpc::status(&self.cluster, node, STATUS_TIMEOUT).await.ok()
+        ScopedCluster::of(&self.cluster).status(node, STATUS_TIMEOUT).await.ok()
     }
 
     /// The leader and its status. Several proposers may claim to lead, because a deposed leader may
     /// not know it yet. This returns the one with the highest ballot.
     pub async fn leader(&self) -> Option<(ProposerId, ProposerStatus)> {
-        leader_among(
-            self.proposer_poller().once(|mut connection| async move { connection.status().await }).await,
-        )
-    }
-
-    fn proposer_poller(&self) -> StatusPoller<'_, ProposerId> {
-        StatusPoller::new(&self.cluster, self.cluster.proposers.keys().copied(), STATUS_TIMEOUT)
+        let cluster = ScopedCluster::of(&self.cluster);
+        let poller = cluster.poller(cluster.proposers.keys().copied(), STATUS_TIMEOUT);
+        leader_among(poller.once(|mut connection| async move { connection.status().await }).await)
     }
 
     /// Polls until there is a [leader](LocalCluster::leader).
@@ -82,7 +79,9 @@ impl LocalCluster {
     /// # Errors
     /// If there is no leader within `timeout`.
     pub async fn wait_for_leader(&self, timeout: Duration) -> Result<(ProposerId, ProposerStatus)> {
-        let leader = self.proposer_poller().until(POLL_INTERVAL, deadline_after(timeout), leader_among).await;
+        let cluster = ScopedCluster::of(&self.cluster);
+        let poller = cluster.poller(cluster.proposers.keys().copied(), STATUS_TIMEOUT);
+        let leader = poller.until(POLL_INTERVAL, deadline_after(timeout), leader_among).await;
         leader.with_context(|| self.timeout_message("a leader", timeout))
     }
 
@@ -93,7 +92,8 @@ impl LocalCluster {
     pub async fn wait_until_serving(&self, nodes: &[NodeId], timeout: Duration) -> Result<()> {
         self.wait_for_leader(timeout).await?;
         for node in nodes {
-            StatusPoller::new(&self.cluster, [*node], STATUS_TIMEOUT)
+            ScopedCluster::of(&self.cluster)
+                .poller([*node], STATUS_TIMEOUT)
                 .until(POLL_INTERVAL, deadline_after(timeout), |mut replies| replies.pop()?.1.ok())
                 .await
                 .with_context(|| self.timeout_message(&format!("{node} to answer"), timeout))?;

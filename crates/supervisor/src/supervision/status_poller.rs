@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use synod_operator::ScopedCluster;
 use synod_operator::rpc::{Connection, RpcError};
 use synod_operator::{PollHandler, StatusPoller};
 use synod_protocol::message::{Formation, PhaseName, Status};
@@ -35,15 +36,9 @@ pub struct Observation {
     pub status: Option<Status>,
 }
 
-/// Starts a task that polls each process of `cluster`, until the receiver of `observations` is
-/// dropped.
-pub fn start_polling(cluster: &Cluster, observations: &mpsc::UnboundedSender<Observation>) {
-    start_polling_with_pauses(watch::channel(cluster.clone()).1, observations, watch::channel(false).1);
-}
-
-/// Like [`start_polling`], but follows changes of `members`, and polls less often while `is_idle`
-/// is true.
-pub(super) fn start_polling_with_pauses(
+/// Starts a task that polls each of the current `members`, until the receiver of `observations` is
+/// dropped. It polls less often while `is_idle` is true.
+pub(super) fn start_polling(
     mut members: watch::Receiver<Cluster>,
     observations: &mpsc::UnboundedSender<Observation>,
     is_idle: watch::Receiver<bool>,
@@ -59,7 +54,7 @@ pub(super) fn start_polling_with_pauses(
 
     tokio::spawn(async move {
         tokio::select! {
-            () = StatusPoller::follow(clusters, |_| true, STATUS_TIMEOUT, &reporter) => {}
+            () = StatusPoller::follow(clusters.map(|it| ScopedCluster::of(&it)), |_| true, STATUS_TIMEOUT, &reporter) => {}
             () = reporter.observations.closed() => {}
         }
     });

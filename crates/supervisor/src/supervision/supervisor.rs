@@ -248,7 +248,7 @@ impl Supervisor {
 
         let is_idle = watch::Sender::new(false);
         let members = watch::Sender::new(local.cluster.clone());
-        status_poller::start_polling_with_pauses(members.subscribe(), &observations_tx, is_idle.subscribe());
+        status_poller::start_polling(members.subscribe(), &observations_tx, is_idle.subscribe());
 
         let state = ClusterState {
             fleet,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use synod_operator::StatusPoller;
+use synod_operator::ScopedCluster;
 use synod_operator::rpc::Connection;
 use synod_operator::status::{Assessment, Facts, ProblemKind};
 use synod_protocol::{HealthReport, NodeId, QuorumSystem, Symptom, TroubleKind};
@@ -36,7 +36,7 @@ impl Tolerance {
         let members = supervisor.state().members();
         let learners = Vec::from_iter(supervisor.state().learners().map(|(id, _)| NodeId::from(id)));
         let ask = |mut connection: Connection| async move { connection.health().await };
-        let replies = StatusPoller::new(&members, learners, ALARM_TIMEOUT).once(ask).await;
+        let replies = ScopedCluster::of(&members).poller(learners, ALARM_TIMEOUT).once(ask).await;
 
         let reports = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??)));
         Tolerance::new(&supervisor.state(), reports.collect())

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use rand::RngExt;
 use rand::rngs::StdRng;
-use synod_operator::rpc;
+use synod_operator::ScopedCluster;
 use synod_protocol::message::{AcceptorStatus, Formation, Status};
 use synod_protocol::{Cluster, ClusterVersion, NodeId};
 use tokio::process::Command;
@@ -135,14 +135,15 @@ impl Releases {
     /// at that release's cluster version.
     pub(super) async fn form(&self, cluster: &Cluster) -> Result<()> {
         let acceptor = *cluster.acceptors.keys().next().expect("a cluster has acceptors");
-        let report = rpc::connect(cluster, acceptor.into(), RECOVERY_TIMEOUT).await?.versions().await?;
+        let report =
+            ScopedCluster::of(cluster).connect(acceptor.into(), RECOVERY_TIMEOUT).await?.versions().await?;
         self.share_version.set(report.is_some_and(|report| report.supported >= ClusterVersion::NEWEST));
 
         let (is_formed, stderr) = self.admin(Release::Earlier, "form").await?;
         ensure!(is_formed, "the earlier release's `synod admin form` failed: {stderr}");
 
         // Ask the acceptor for the ID, because each release words its output differently.
-        let status = rpc::status(cluster, acceptor.into(), RECOVERY_TIMEOUT).await?;
+        let status = ScopedCluster::of(cluster).status(acceptor.into(), RECOVERY_TIMEOUT).await?;
         let Status::Acceptor(AcceptorStatus { formation: Formation::Open { cluster: id, .. }, .. }) = status
         else {
             bail!(

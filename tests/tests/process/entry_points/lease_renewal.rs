@@ -20,7 +20,9 @@ use crate::gateway::program::Gateway;
 
 /// Leases end and are granted anew at one server, and are renewed in one stream at another.
 async fn renew_while_leases_end([one, other]: [&str; 2], seed: u64) {
-    let (one, other) = tokio::try_join!(EtcdClient::connect(one), EtcdClient::connect(other)).unwrap();
+    let options = Default::default();
+    let (one, other) =
+        tokio::try_join!(EtcdClient::connect(one, &options), EtcdClient::connect(other, &options)).unwrap();
     let (mut random, mut stream) = (StdRng::seed_from_u64(seed), renewals(&other));
     let mut leases = [(1, 0), (i64::MAX, 0), (-1, 0)];
     for _ in 0..120 {

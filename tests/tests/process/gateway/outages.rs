@@ -47,7 +47,7 @@ async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {
     let mut idle = TcpStream::connect(gateway.address()).unwrap();
     idle.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\0\x04\x01\0\0\0\0").unwrap();
     let mut silent = TcpStream::connect(gateway.address()).unwrap();
-    let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+    let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
     let health: HealthCheckResponse = etcd.unary("/grpc.health.v1.Health/Check", ()).await.unwrap();
     assert_eq!(health.status, 1);
     let create = json!({"create_request": {"key": "a"}});

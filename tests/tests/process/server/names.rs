@@ -23,7 +23,7 @@ async fn connect(scene: &Scene, name: &str) -> EtcdClient {
 
     let [cacert, cert, key] = files.map(|file| Some(scene.folder.join(file)));
     let options = ConnectOptions { cacert, cert, key, ..ConnectOptions::default() };
-    EtcdClient::connect_with(&scene.expand("https://@0"), &options).await.unwrap()
+    EtcdClient::connect(&scene.expand("https://@0"), &options).await.unwrap()
 }
 
 async fn put(client: &EtcdClient, key: &'static str, bytes: usize) -> anyhow::Result<PutResponse> {

@@ -40,6 +40,6 @@ impl Site {
             access.cacert = Some(keys.join(USERS[host]).join("ca.pem"));
             access.cert = Some(keys.join(USERS[host]).join("client.pem"));
         }
-        EtcdClient::connect_with(self.gateways[host].address(), &access).await.unwrap()
+        EtcdClient::connect(self.gateways[host].address(), &access).await.unwrap()
     }
 }

@@ -1,5 +1,6 @@
 //! `synod status` reports corruption that no scrub has found.
 
+use synod_operator::ScopedCluster;
 use synod_operator::overview;
 use synod_protocol::NodeId;
 use synod_tests::DEADLINE;
@@ -12,7 +13,7 @@ pub(super) async fn expect_report(daemons: &Daemons, node: impl Into<NodeId>, st
     sleep(Duration::from_secs(5)).await;
     says(&overview(&daemons.cluster).await.to_string(), &[&format!("{node}: {state}")]);
 
-    let mut connection = synod_operator::rpc::connect(&daemons.cluster, node, DEADLINE).await.unwrap();
+    let mut connection = ScopedCluster::of(&daemons.cluster).connect(node, DEADLINE).await.unwrap();
     assert_eq!(connection.health().await.unwrap().unwrap().scrub.unwrap().found_total, 1);
 }
 

@@ -78,7 +78,7 @@ fn streams_and_unfinished_requests_end_at_their_deadlines() {
 
         // This event exceeds the stream's window.
         let put = PutRequest { key: "large".into(), value: vec![0; 200_000].into(), ..Default::default() };
-        let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+        let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
         etcd.unary::<_, ()>("/etcdserverpb.KV/Put", put).await.unwrap();
 
         sleep(Duration::from_secs(30)).await;

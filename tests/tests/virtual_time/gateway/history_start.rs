@@ -42,7 +42,7 @@ async fn expect_start(daemons: &Daemons, refused: &[i64]) {
 /// history begins with skipped revisions, its first revision has no change.
 async fn expect_start_after(daemons: &Daemons, refused: &[i64], has_skipped: bool) {
     let gateway = Gateway::start(daemons).await;
-    let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+    let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
     for from in refused {
         let first = first_response(&etcd, *from).await.compact_revision;
         assert!(first > 0, "a watch from {from} isn't refused");
@@ -87,7 +87,7 @@ fn d9_a_watch_goes_on_from_its_compact_revision_after_a_restore_or_a_recovery() 
         // A client lists the keys, and watches from the list's revision before anybody writes.
         let idle = loaded(&backup, Some(0)).await;
         let gateway = Gateway::start(&idle).await;
-        let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+        let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
         let events = first_response(&etcd, 6).await.events;
         assert_eq!(Vec::from_iter(events.iter().map(|it| &it.kv.as_ref().unwrap().key[..])), [b"k4"], "D9");
 

@@ -243,7 +243,7 @@ fn kubernetes_loses_nothing_while_processes_are_killed() {
         let mut gateways = futures::future::join_all((0..3).map(|_| Gateway::start(&daemons))).await;
         let mut api = Api { gateways: Vec::new(), at: 0 };
         for gateway in &gateways {
-            api.gateways.push(EtcdClient::connect(gateway.address()).await.unwrap());
+            api.gateways.push(EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap());
         }
         let begin = api.ask::<_, RangeResponse>(
             "/etcdserverpb.KV/Range",

@@ -22,9 +22,10 @@ fn a_transaction_replies_the_same_without_the_learner_that_saw_it() {
         let (calm, failing) =
             tokio::join!(Daemons::formed("calm", (1, 1, 1)), Daemons::formed("failing", (1, 1, 2)));
         let gateways = [Gateway::start(&calm).await, Gateway::start(&failing).await];
+        let options = Default::default();
         let (one, other) = tokio::try_join!(
-            EtcdClient::connect(gateways[0].address()),
-            EtcdClient::connect(gateways[1].address())
+            EtcdClient::connect(gateways[0].address(), &options),
+            EtcdClient::connect(gateways[1].address(), &options)
         )
         .unwrap();
         let ops =
@@ -148,7 +149,7 @@ fn a_large_delete_reports_its_count_after_all_learners_were_away_beyond_the_dead
         let fill =
             async |_: &Daemons| gateway.ask("kv/txn", json!({"success": puts})).await["succeeded"].as_bool();
         daemons.wait_for("the newest rules", fill).await;
-        let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+        let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
         let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
         let same = etcd.clone();
         let delete = tokio::spawn(async move { same.unary("/etcdserverpb.KV/DeleteRange", all).await });

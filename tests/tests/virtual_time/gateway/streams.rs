@@ -39,7 +39,7 @@ fn progress_ends_no_quiet_watch_and_never_precedes_the_start_of_a_watch() {
     for_seeds(async || {
         let daemons = Daemons::formed("gateway-progress", (1, 1, 1)).await;
         let gateway = Gateway::start(&daemons).await;
-        let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+        let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
         let (ask, mut hear) = watches(&etcd).await;
         for start_revision in [0, 7, -1] {
             let (key, range_end) = ("a".into(), "b".into());
@@ -78,7 +78,7 @@ fn long_answers_come_in_pieces_that_add_up() {
         const KEYS: usize = 20;
         let daemons = Daemons::formed("gateway-long", (1, 1, 1)).await;
         let gateway = Gateway::start(&daemons).await;
-        let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+        let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
         let key = |number| format!("k{number:02}");
         for number in 0..KEYS {
             put(&etcd, key(number), 520 << 10).await;
@@ -133,7 +133,7 @@ fn a_sorted_list_may_be_longer_than_what_the_gateway_holds() {
     for_seeds(async || {
         let daemons = Daemons::formed("gateway-sorted", (1, 1, 1)).await;
         let gateway = Gateway::start(&daemons).await;
-        let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+        let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
         for number in 0..36 {
             put(&etcd, format!("k{}", number * 7 % 36), 1_000_000 + number % 5).await;
         }
@@ -160,7 +160,8 @@ fn d18_progress_names_the_last_change_that_was_delivered_while_others_write() {
     for_seeds(async || {
         let daemons = Daemons::formed("gateway-racing", (1, 1, 1)).await;
         let gateway = Gateway::start(&daemons).await;
-        let (etcd, writer) = (EtcdClient::connect(gateway.address()).await.unwrap(), daemons.client());
+        let (etcd, writer) =
+            (EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap(), daemons.client());
         let (ask, mut hear) = watches(&etcd).await;
         let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
         ask(RequestUnion::CreateRequest(create));
@@ -236,7 +237,7 @@ fn d18_watches_that_share_polls_each_get_every_change_and_wait_for_no_other() {
         const PUTS: i64 = 60;
         let daemons = Daemons::formed("gateway-shared", (1, 1, 1)).await;
         let gateway = Gateway::start(&daemons).await;
-        let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+        let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
         let create = |start_revision| {
             let (key, range_end) = ("k".into(), "l".into());
             RequestUnion::CreateRequest(WatchCreateRequest {
@@ -250,7 +251,7 @@ fn d18_watches_that_share_polls_each_get_every_change_and_wait_for_no_other() {
         // `etcd`.
         let mut stalled = etcd.clone();
         for _ in 0..2 {
-            stalled = EtcdClient::connect(gateway.address()).await.unwrap();
+            stalled = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
         }
         let (mut quick, mut slow) = (watches(&etcd).await, watches(&stalled).await);
         for (ask, hear) in [&mut quick, &mut slow] {
@@ -304,7 +305,7 @@ fn d14_each_page_of_a_list_counts_the_rest_as_it_was() {
         const KEYS: usize = 30;
         let daemons = Daemons::formed("gateway-counts", (1, 1, 1)).await;
         let gateway = Gateway::start(&daemons).await;
-        let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+        let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
         let key = |number: usize| format!("k{number:02}");
         for number in 0..KEYS {
             put(&etcd, key(number), 1).await;

@@ -16,7 +16,7 @@ fn the_changes_of_one_revision_come_in_one_answer() {
         const KEYS: usize = 40;
         let daemons = Daemons::formed("gateway-whole", (1, 1, 1)).await;
         let gateway = Gateway::start(&daemons).await;
-        let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+        let etcd = EtcdClient::connect(gateway.address(), &Default::default()).await.unwrap();
         // Learners send so many keys in several pages.
         for number in 0..KEYS {
             let put = PutRequest {

@@ -50,7 +50,7 @@ pub(super) async fn log_in(hosts: &VirtualCluster, name: &str) {
 pub(super) async fn save_snapshot(hosts: &VirtualCluster, file: &Path) {
     at_a_gateway(hosts, async |_| {
         let options = ConnectOptions { user: Some("root:root".into()), ..ConnectOptions::default() };
-        let etcd = EtcdClient::connect_with(ADDRESS, &options).await.unwrap();
+        let etcd = EtcdClient::connect(ADDRESS, &options).await.unwrap();
         let parts =
             etcd.stream::<_, SnapshotResponse>("/etcdserverpb.Maintenance/Snapshot", stream::iter([()]));
         let parts: Vec<_> = parts.await.unwrap().map_ok(|part| part.blob).try_collect().await.unwrap();

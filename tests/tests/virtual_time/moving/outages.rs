@@ -48,7 +48,7 @@ fn an_import_of_a_prefix_outlasts_outages_of_synod() {
 fn the_etcd_clients_watch_ends_at_a_member_that_is_cut_off_from_its_cluster() {
     for_seeds(async || {
         let site = Move::prepare("").await;
-        let source = EtcdClient::connect(site.etcd.address()).await.unwrap();
+        let source = EtcdClient::connect(site.etcd.address(), &Default::default()).await.unwrap();
         let mut watch =
             source.watch(WatchCreateRequest { key: "k".into(), ..Default::default() }).await.unwrap();
         assert!(watch.next().await.unwrap().unwrap().created);

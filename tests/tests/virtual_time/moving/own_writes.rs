@@ -11,7 +11,7 @@ use crate::gateway::server::Gateway;
 use crate::{Daemons, for_seeds};
 
 async fn prepare(site: &Move, prefix: &'static str, resumes: bool) -> Import {
-    let source = EtcdClient::connect(site.etcd.address()).await.unwrap();
+    let source = EtcdClient::connect(site.etcd.address(), &Default::default()).await.unwrap();
     Import::prepare(site.to.cluster.clone(), source, &options(prefix, resumes)).await.unwrap()
 }
 
@@ -172,7 +172,10 @@ fn an_import_takes_any_of_several_endpoints_and_knows_when_it_is_complete() {
     for_seeds(async || {
         let site = Move::prepare("").await;
         site.old.put("k", "").await.unwrap();
-        let source = EtcdClient::connect(&format!("127.0.0.1:1,{}", site.etcd.address())).await.unwrap();
+        let source =
+            EtcdClient::connect(&format!("127.0.0.1:1,{}", site.etcd.address()), &Default::default())
+                .await
+                .unwrap();
         let mut import = Import::prepare(site.to.cluster.clone(), source, &options("", false)).await.unwrap();
         assert!(!import.is_complete());
         import.run_until(site.wait_for("k")).await.unwrap();

@@ -3,8 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use synod_client::{Client, Endpoints, Options};
+use synod_operator::ScopedCluster;
 use synod_operator::membership::{Edit, reconfigure};
-use synod_operator::{certificates, current_leader, rpc};
+use synod_operator::{certificates, current_leader};
 use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::{AcceptorId, Cluster, LearnerId, ProposerId};
@@ -57,7 +58,7 @@ impl Hosts {
     }
 
     async fn formation(&self, id: u16) -> Formation {
-        rpc::form(&self.cluster, AcceptorId(id), FormStep::Query, TIMEOUT).await.unwrap().0
+        ScopedCluster::of(&self.cluster).form(AcceptorId(id), FormStep::Query, TIMEOUT).await.unwrap().0
     }
 
     fn client(&self) -> Client {
@@ -104,7 +105,7 @@ fn a_role_stops_alone_and_the_server_ends_with_the_last() {
         remove(vec![LearnerId(3).into()]).await;
         until("the reason", async || page(hosts.address(3), "/readyz").await.1.contains("l3 was removed"))
             .await;
-        let status = rpc::status(&hosts.cluster, LearnerId(3).into(), TIMEOUT).await;
+        let status = ScopedCluster::of(&hosts.cluster).status(LearnerId(3).into(), TIMEOUT).await;
         assert!(status.unwrap_err().to_string().contains("l3 is stopped, although its server is running"));
         let metrics = page(hosts.address(3), "/metrics").await.1;
         for line in

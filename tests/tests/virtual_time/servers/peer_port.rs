@@ -1,6 +1,8 @@
 //! A7: with etcd's flags, the peer port gives an outsider no more than the client ports do.
 
 use std::time::Duration;
+use synod_link::Scope;
+use synod_operator::ScopedCluster;
 
 use serde_json::json;
 use synod_client::{Client, Consistency, Options};
@@ -82,7 +84,7 @@ fn a7_logins_hold_at_the_peer_port_and_a_members_key_counts_until_its_removal() 
         second.restart("");
         second.ready().await;
         for id in [1, 2, 4] {
-            let status = synod_operator::rpc::status(&third.file(), LearnerId(id).into(), SECOND).await;
+            let status = ScopedCluster::of(&third.file()).status(LearnerId(id).into(), SECOND).await;
             status.expect("the directory of a member that is down still counts");
         }
         let on_third = client(third.file());
@@ -105,7 +107,7 @@ fn a7_an_unlisted_observer_is_an_outsider() {
         let all = hosts::<1>();
         found(&all, "").await;
         let dial = async |file: Cluster| {
-            synod_link::dial(&file, &Hello::new(LearnerId(9), AcceptorId(1), &file), SECOND).await
+            Scope::AnyCluster.dial(&file, &Hello::new(LearnerId(9), AcceptorId(1), &file), SECOND).await
         };
         let mut open = dial(bare_file(&all[0])).await.unwrap();
         switch_logins_on(&all[0]).await;

@@ -68,7 +68,7 @@ impl Member {
 
         let ready = async {
             loop {
-                if let Ok(client) = EtcdClient::connect(&url).await
+                if let Ok(client) = EtcdClient::connect(&url, &Default::default()).await
                     && put("ready", 1).send(&client).await.is_ok()
                 {
                     return client;
@@ -89,7 +89,7 @@ impl Member {
 
     /// Opens another connection.
     pub(super) async fn connect(&self) -> Result<EtcdClient> {
-        EtcdClient::connect(&self.url).await
+        EtcdClient::connect(&self.url, &Default::default()).await
     }
 
     pub(super) async fn call<R: Request>(&self, request: R) -> Result<R::Response> {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::{FutureExt, LocalBoxFuture, join_all};
-use synod_operator::rpc;
+use synod_operator::ScopedCluster;
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{Cluster, NodeId, Slot};
 use tokio::sync::{mpsc, oneshot};
@@ -123,7 +123,9 @@ async fn detect_participation(cluster: &Cluster, node: NodeId, reached: Slot) ->
     let mut limit = None;
     loop {
         sleep(INTERVAL).await;
-        let Ok(mut conversation) = rpc::connect(cluster, node, STATUS_TIMEOUT).await else { continue };
+        let Ok(mut conversation) = ScopedCluster::of(cluster).connect(node, STATUS_TIMEOUT).await else {
+            continue;
+        };
         let Ok(status) = conversation.status().await else { continue };
         if let Status::Proposer(proposer) = &status
             && proposer.phase == PhaseName::Leading

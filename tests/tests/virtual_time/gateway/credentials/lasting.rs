@@ -2,6 +2,7 @@
 
 use std::process::Command;
 use std::time::Duration;
+use synod_operator::ScopedCluster;
 
 use bytes::Bytes;
 use futures::stream;
@@ -50,7 +51,7 @@ fn a7_watches_renewals_and_unfinished_requests_end_with_their_token() {
                 user: Some(format!("{user}:{PASSWORD}")),
                 ..ConnectOptions::default()
             };
-            let etcd = EtcdClient::connect_with(callers.gateways[0].address(), &access).await.unwrap();
+            let etcd = EtcdClient::connect(callers.gateways[0].address(), &access).await.unwrap();
             let (renew, mut renewals) = tokio::sync::mpsc::unbounded_channel();
             let renewals = stream::poll_fn(move |context| renewals.poll_recv(context));
             let renewed =
@@ -155,7 +156,7 @@ fn a7_waiters_whose_token_ends_leave_no_key() {
 async fn old_gateway(callers: &Callers) -> synod_operator::rpc::Connection {
     let card = Member { name: "old".into(), client_ur_ls: vec!["http://old".into()], ..Member::default() };
     let mut learner =
-        synod_operator::rpc::connect(&callers.daemons.cluster, LearnerId(1).into(), DEADLINE).await.unwrap();
+        ScopedCluster::of(&callers.daemons.cluster).connect(LearnerId(1).into(), DEADLINE).await.unwrap();
     learner.status_and_cards(&Bytes::from(card.encode_to_vec())).await.unwrap();
     learner
 }

@@ -10,7 +10,7 @@ use synod_client::{Client, Options};
 use synod_gateway::composition::ServerPlan;
 use synod_link::host;
 use synod_operator::membership::{Edit, MemberAddress, discover, reconfigure};
-use synod_protocol::cluster::{Protection, Settings, tables};
+use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::{AcceptorId, Cluster, ClusterVersion, DiskId, NodeId};
 use tokio::time::sleep;
 
