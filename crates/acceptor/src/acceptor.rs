@@ -199,11 +199,11 @@ impl Acceptor {
     }
 
     /// Records `received` if these rosters are newer than the known ones. If they include a next
-    /// roster (`heir`), recording them is this acceptor's vote for that roster. In that case, the
-    /// caller must have checked that the sender owns the ballot in `heir`.
+    /// roster, recording them is this acceptor's vote for that roster. In that case, the
+    /// caller must have checked that the sender owns the ballot of that vote.
     fn record_rosters(&mut self, received: &Rosters, effects: &mut Out) {
         let outcome = self.voting.on_rosters(received, effects);
-        if received.heir.is_some() && outcome != RosterOutcome::Refused {
+        if received.next.is_some() && outcome != RosterOutcome::Refused {
             self.detector.on_leader_message(effects);
         }
         if outcome == RosterOutcome::Recorded {
@@ -282,7 +282,7 @@ impl Acceptor {
                 self.on_accept(accept, effects);
             }
             (ToAcceptor::Rosters(received), NodeId::Proposer(from)) => {
-                if let Some((ballot, _)) = received.heir {
+                if let Some((ballot, _)) = received.next {
                     check_ballot_owner(from, ballot)?;
                 }
                 self.record_rosters(&received, effects);

@@ -73,15 +73,15 @@ pub enum ReconfigurationError {
     Stuck(Duration, String),
     /// The next roster tolerates fewer failures than the current one.
     #[error(
-        "this change would reduce the number of acceptors that may fail from {now} to {heir}; nothing was \
+        "this change would reduce the number of acceptors that may fail from {now} to {next}; nothing was \
          changed\n\
-         hint: to accept that, add --survive {heir}"
+         hint: to accept that, add --survive {next}"
     )]
     Fewer {
         /// The number of acceptor failures that the current roster tolerates.
         now: usize,
         /// The number of acceptor failures that the next roster would tolerate.
-        heir: usize,
+        next: usize,
     },
     /// In the next roster, fewer learners than acceptors could be lost.
     #[error(

@@ -69,7 +69,8 @@ pub struct ClusterStatus {
     /// The number of the roster in force.
     pub members: u64,
     /// The number of the next roster, during a reconfiguration.
-    pub heir: Option<u64>,
+    #[serde(rename = "heir")]
+    pub next_roster: Option<u64>,
     /// The fault tolerance of the acceptors that are up.
     pub acceptors: AcceptorTolerance,
     /// The fault tolerance of the learners that are up, without observers.
@@ -376,7 +377,7 @@ fn tabulate(facts: &Facts, answers: Vec<(NodeId, String, Result<Status, String>)
         Status::Proposer(_) | Status::Acceptor(_) | Status::Learner(_) => None,
     });
     let next_roster = statuses().find_map(|(_, status)| match status {
-        Status::Proposer(status) => status.heir,
+        Status::Proposer(status) => status.next_roster,
         Status::Acceptor(_) | Status::Learner(_) => None,
     });
     let leading = leading.chain(unreached_leader(facts)).max();
@@ -440,7 +441,7 @@ fn tabulate(facts: &Facts, answers: Vec<(NodeId, String, Result<Status, String>)
         mismatch: false,
         leader,
         members: cluster.members,
-        heir: next_roster,
+        next_roster,
         acceptors,
         learners,
         processes,

@@ -99,7 +99,7 @@ impl Election {
 
     /// This proposer gives up a ballot that counted quorums in these rosters.
     pub(crate) fn on_ballot_ended(&mut self, rosters: &Rosters) {
-        self.unfinished = rosters.heir.as_ref().map(|(_, next)| Arc::clone(next));
+        self.unfinished = rosters.next.as_ref().map(|(_, next)| Arc::clone(next));
     }
 
     /// The next roster that the next campaign will probably find again. It may differ from the one

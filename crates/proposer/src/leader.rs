@@ -742,7 +742,7 @@ impl Leader {
             learners,
             held: self.progress.held_prefixes().collect(),
             full: self.full_acceptors().collect(),
-            heir: self.reconfig.next_roster().map(|next| next.number),
+            next_roster: self.reconfig.next_roster().map(|next| next.number),
         }
     }
 

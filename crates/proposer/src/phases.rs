@@ -84,7 +84,7 @@ impl Phase {
             // the next campaign will need their promises too. If that campaign had to connect to a
             // distant member first, its Phase 1 could time out.
             Phase::PreVote(_) | Phase::Preparing(_) => {
-                election.unfinished_roster(&known.now).or(known.heir.as_ref().map(|(_, next)| next))
+                election.unfinished_roster(&known.now).or(known.next.as_ref().map(|(_, next)| next))
             }
         }
     }
@@ -122,7 +122,7 @@ impl Phase {
             learners,
             held: Vec::new(),
             full: Vec::new(),
-            heir: None,
+            next_roster: None,
         };
 
         match self {

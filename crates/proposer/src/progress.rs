@@ -325,7 +325,7 @@ impl ProgressTracker {
     /// quorum of both rosters, so the smaller amount counts.
     pub(crate) fn refresh_free_space(&mut self, rosters: &Rosters) {
         self.quorum_free_bytes = self.free_bytes_in(&rosters.now);
-        if let Some((_, next)) = &rosters.heir {
+        if let Some((_, next)) = &rosters.next {
             self.quorum_free_bytes = self.quorum_free_bytes.min(self.free_bytes_in(next));
         }
     }

@@ -67,7 +67,7 @@ impl Quiescence {
     /// - A quorum of acceptors has fast disks.
     fn is_calm(&self, pre_vote: &PreVote, rosters: &Rosters, config: &Config) -> bool {
         !self.allowed.is_empty()
-            && rosters.heir.is_none()
+            && rosters.next.is_none()
             && config.tuning.times.disk_delay_ms == 0
             && rosters.now.quorums.acceptors().all(|id| self.allowed.contains(&id.into()))
             && pre_vote.unanimous_leader(&rosters.now).is_some_and(|leader| leader != config.id)

@@ -193,13 +193,13 @@ impl Reconfiguration {
     /// was found. If acceptors have voted for a next roster, this ballot proposes that roster again
     /// (M6).
     pub(crate) fn new(ballot: Ballot, found: Rosters, chosen: Slot, last_found: Slot) -> Reconfiguration {
-        let step = found.heir.as_ref().map_or(Step::Idle, |(_, next)| {
+        let step = found.next.as_ref().map_or(Step::Idle, |(_, next)| {
             let exempt = next.quorums.acceptors().collect();
             let target = Target { roster: Arc::clone(next), exempt, unrequested_ms: 0 };
             Step::Joint { target, barrier: last_found, is_inherited: true, waited_ms: 0, roll_call: None }
         });
 
-        let rosters = Rosters { heir: found.heir.map(|(_, next)| (ballot, next)), ..found };
+        let rosters = Rosters { next: found.next.map(|(_, next)| (ballot, next)), ..found };
         Reconfiguration {
             ballot,
             rosters,
@@ -250,7 +250,7 @@ impl Reconfiguration {
 
     /// Panics if the rosters are inconsistent with the step or the ballot.
     pub(crate) fn assert_invariants(&self) {
-        let counted = self.rosters.heir.as_ref().map(|(ballot, next)| (*ballot, next));
+        let counted = self.rosters.next.as_ref().map(|(ballot, next)| (*ballot, next));
         let joint = self.step.joint().map(|(next, _)| (self.ballot, next));
         assert!(counted == joint, "M4: votes count in two rosters exactly in steps 2 and 3: {self:?}");
         assert!(self.rosters.since <= self.ballot, "M7: the roster is newer than the ballot: {self:?}");
@@ -263,7 +263,7 @@ impl Reconfiguration {
             !self.step.is_irrevocable() || matches!(step, Step::Vote { .. } | Step::Announce { .. }),
             "M6: acceptors may have voted for the next roster, but {step:?} follows {self:?}"
         );
-        self.rosters.heir = step.joint().map(|(next, _)| (self.ballot, Arc::clone(next)));
+        self.rosters.next = step.joint().map(|(next, _)| (self.ballot, Arc::clone(next)));
         self.step = step;
     }
 
@@ -274,29 +274,26 @@ impl Reconfiguration {
         request: ReconfigRequest,
         input: ReconfigInput<'_>,
     ) -> (ReconfigReply, Option<Transition>) {
-        if *self.rosters.now == request.heir {
+        if *self.rosters.now == request.next {
             return (ReconfigReply::Done { untold: self.unaware_acceptors(input.progress).collect() }, None);
         }
-        if let Some(fault) = request.heir.validation_error() {
+        if let Some(fault) = request.next.validation_error() {
             return (ReconfigReply::Refused { why: format!("the member list is invalid: {fault}") }, None);
         }
 
         let transition = match self.step.target_mut() {
-            Some(target) if *target.roster == request.heir => {
+            Some(target) if *target.roster == request.next => {
                 (target.unrequested_ms, target.exempt) = (0, request.without);
                 None
             }
-            _ if request.heir.number != self.rosters.now.number + 1 => {
+            _ if request.next.number != self.rosters.now.number + 1 => {
                 return (ReconfigReply::Other(Box::new(self.rosters.in_force())), None);
             }
             Some(target) => {
                 let next = Some((self.ballot, Arc::clone(&target.roster)));
-                return (
-                    ReconfigReply::Other(Box::new(Rosters { heir: next, ..self.rosters.clone() })),
-                    None,
-                );
+                return (ReconfigReply::Other(Box::new(Rosters { next, ..self.rosters.clone() })), None);
             }
-            None => Some(self.start(request.heir, request.without)),
+            None => Some(self.start(request.next, request.without)),
         };
 
         let target = self.step.target().expect("the reconfiguration has begun");

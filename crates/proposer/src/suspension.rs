@@ -33,7 +33,7 @@ impl Suspension {
     /// quorums of two rosters. It couldn't tell when to resume, because the pre-vote probes that
     /// detect the quorum's return go to only one roster.
     pub(crate) fn of(leader: Box<Leader>) -> Option<Suspension> {
-        let is_joint = leader.rosters().heir.is_some();
+        let is_joint = leader.rosters().next.is_some();
         (!is_joint).then(|| Suspension { leader, present: BTreeSet::new(), votes: Vec::new() })
     }
 

@@ -205,7 +205,7 @@ fn accepted(ballot: Ballot, slots: &[u64], held: u64) -> ToProposer {
 }
 
 fn request_for(next: Roster) -> ReconfigRequest {
-    ReconfigRequest { heir: next, without: BTreeSet::new() }
+    ReconfigRequest { next, without: BTreeSet::new() }
 }
 
 fn batch(commands: u32) -> Value {

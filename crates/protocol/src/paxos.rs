@@ -74,7 +74,7 @@
 //! The core mentions some extensions. Each item says how to read the code without one of them.
 //!
 //! - **Reconfiguration.** A *roster* lists the members. Assume that it never changes: `rosters.now`
-//!   is the only roster, and `rosters.heir`, the next one, is `None`.
+//!   is the only roster, and `rosters.next` is `None`.
 //! - **Log truncation.** Acceptors discard the slots below the *floor*, which are chosen and saved
 //!   by learners. Assume that the floor stays at slot 1.
 //! - **Detection of rolled-back disks.** A disk's *position* is the number of records that it has

@@ -106,7 +106,7 @@ impl History {
                 }
                 Fact::Asked { slot, ballot, value } => extended.asked(*slot, *ballot, value),
                 Fact::Counts { ballot, rosters } => {
-                    if rosters.heir.is_some() {
+                    if rosters.next.is_some() {
                         extended.reach(Goal::CountedInBoth);
                     }
                     if rosters.now.number > 1 {

@@ -167,7 +167,7 @@ impl ProposerCell {
         self.role.on_message(from, message, &mut effects).expect("roles send only what is theirs");
         let sends = self.take(effects);
         let after = self.status();
-        let found = self.role.leadership().is_some_and(|(_, rosters)| rosters.heir.is_some());
+        let found = self.role.leadership().is_some_and(|(_, rosters)| rosters.next.is_some());
         let restarted = self.incarnation > 1;
         let mut outcome = self.outcome(sends);
         match (before.phase, after.phase) {
@@ -224,12 +224,12 @@ impl ProposerCell {
     pub(crate) fn change(mut self, config: &Config, next_roster: u8) -> Option<Outcome> {
         let now = self.role.leadership()?.1.now.clone();
         let is_theirs = next_roster == 0 || self.id.0 > 1;
-        if !is_theirs || now.number > 1 || self.status().heir.is_some() {
+        if !is_theirs || now.number > 1 || self.status().next_roster.is_some() {
             return None;
         }
         let (disks, quorums) = config.next_rosters().nth(next_roster.into())?;
         let request =
-            ReconfigRequest { heir: config.roster(now.number + 1, disks, quorums), without: BTreeSet::new() };
+            ReconfigRequest { next: config.roster(now.number + 1, disks, quorums), without: BTreeSet::new() };
         let mut effects = Out::default();
         let ask = ToProposer::Change { request: 0, wish: Box::new(request) };
         self.role.on_message(CLIENT.into(), ask, &mut effects).expect("the admin command asks");

@@ -119,8 +119,8 @@ impl Synod {
         match (&*self.cells.get(before), &*self.cells.get(after)) {
             (Cell::Proposer(before), Cell::Proposer(after)) => {
                 let (before, after) = (before.status(), after.status());
-                (before.phase, before.ballot, before.chosen, before.floor, before.heir)
-                    == (after.phase, after.ballot, after.chosen, after.floor, after.heir)
+                (before.phase, before.ballot, before.chosen, before.floor, before.next_roster)
+                    == (after.phase, after.ballot, after.chosen, after.floor, after.next_roster)
             }
             _ => false,
         }
@@ -143,7 +143,7 @@ impl Synod {
     /// for the next roster.
     fn is_known(&self, cell: u32, reported: &Rosters, promised: Ballot) -> bool {
         let Cell::Acceptor(acceptor) = &*self.cells.get(cell) else { unreachable!("it is an acceptor") };
-        let refused = reported.heir.as_ref().is_some_and(|(ballot, _)| *ballot < promised);
+        let refused = reported.next.as_ref().is_some_and(|(ballot, _)| *ballot < promised);
         refused || reported.version() <= acceptor.durable.head().rosters.version()
     }
 
@@ -167,7 +167,7 @@ impl Synod {
         let promises = self.promised(promises);
         if promises.iter().all(|(_, promised)| *promised > ballot) && leads {
             // It may still learn that the next roster is in force, and announce that.
-            return proposer.status().heir.is_none();
+            return proposer.status().next_roster.is_none();
         }
         let inbox = self.inboxes.get(node.inbox);
         let promised_to_it = |index: usize| {

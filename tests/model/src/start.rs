@@ -65,7 +65,7 @@ impl Synod {
         let everybody: Vec<u8> = (0..u8::try_from(self.config.nodes()).unwrap()).collect();
         let counts_in_both = |state: &State| match &*self.cells.get(state.nodes[usize::from(leader)].cell) {
             Cell::Proposer(proposer) => {
-                proposer.role.leadership().is_some_and(|(_, rosters)| rosters.heir.is_some())
+                proposer.role.leadership().is_some_and(|(_, rosters)| rosters.next.is_some())
             }
             Cell::Acceptor(_) | Cell::Learner(_) => unreachable!("it is p1's node index"),
         };

@@ -38,7 +38,7 @@ pub(crate) fn run_with_disasters<T: Tracer>(world: &mut World<T>, end: Us) -> Ch
 /// Whether an acceptor has voted for the next roster.
 fn is_changing<T: Tracer>(world: &World<T>) -> bool {
     let has_voted =
-        |id| world.ledger.durable(id).is_some_and(|durable| durable.head().rosters.heir.is_some());
+        |id| world.ledger.durable(id).is_some_and(|durable| durable.head().rosters.next.is_some());
     world.edit.is_some() && world.plan.cluster.acceptors.keys().copied().any(has_voted)
 }
 

@@ -296,7 +296,7 @@ impl<T: Tracer> World<T> {
     /// the old roster chooses in between need no votes of the next. So a copy of the leader takes
     /// the timers that are due one by one, and is inspected when it has left that step.
     fn preview_timers(&mut self, index: usize, process: &Process<Proposer>) -> Check {
-        let is_joint = |role: &Proposer| role.leadership().is_some_and(|(_, rosters)| rosters.heir.is_some());
+        let is_joint = |role: &Proposer| role.leadership().is_some_and(|(_, rosters)| rosters.next.is_some());
         if !is_joint(&process.role) {
             return Ok(());
         }

@@ -300,7 +300,7 @@ impl<T: Tracer> World<T> {
         let Some(next_roster) = self.next_roster(now, &edit, disk) else { return };
         for proposer in now.proposers().collect::<Vec<_>>() {
             let request =
-                Box::new(ReconfigRequest { heir: next_roster.clone(), without: self.silent(&next_roster) });
+                Box::new(ReconfigRequest { next: next_roster.clone(), without: self.silent(&next_roster) });
             self.say(proposer.into(), Message::Proposer(ToProposer::Change { request: 0, wish: request }));
         }
     }

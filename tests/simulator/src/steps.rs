@@ -113,7 +113,7 @@ impl Steps {
             match record {
                 Record::Promised { ballot }
                 | Record::Voted { ballot, .. }
-                | Record::Rosters { rosters: Rosters { heir: Some((ballot, _)), .. } } => {
+                | Record::Rosters { rosters: Rosters { next: Some((ballot, _)), .. } } => {
                     check(*ballot >= highest, "S1", || format!("{id} answers {ballot:?} after {highest:?}"))?;
                     highest = *ballot;
                 }
@@ -201,7 +201,7 @@ impl Steps {
     /// M3, M9: the next roster is voted on only when its members have all that was chosen without
     /// them.
     fn may_ask_for(&self, rosters: &Rosters) -> Check {
-        let Some((ballot, next_roster)) = &rosters.heir else { return Ok(()) };
+        let Some((ballot, next_roster)) = &rosters.next else { return Ok(()) };
         let mark = self.leads[ballot].mark;
         let holders =
             members(next_roster, |voter| self.held.get(&voter).copied().unwrap_or_default() >= mark);

@@ -40,7 +40,7 @@ fn at(round: u64) -> Ballot {
 
 /// What is known after a vote for a next roster with these acceptors.
 fn voted(round: u64, ids: [u16; 3]) -> Rosters {
-    Rosters { heir: Some((at(round), members(2, ids).into())), ..Rosters::formed(members(1, FIRST)) }
+    Rosters { next: Some((at(round), members(2, ids).into())), ..Rosters::formed(members(1, FIRST)) }
 }
 
 #[test]
@@ -81,16 +81,16 @@ fn m5_m6_m7_phase_1_heeds_the_latest_next_roster() {
     let Phase1Step::Done(found) = take(&mut preparing, promise_with(4, &first)) else {
         panic!("both have a quorum")
     };
-    assert!(found.rosters.heir.is_some(), "M6: a next roster with one vote is taken as in force");
+    assert!(found.rosters.next.is_some(), "M6: a next roster with one vote is taken as in force");
 
     let mut preparing = begin();
     take(&mut preparing, promise_with(1, &voted(5, NEXT_ROSTER)));
     take(&mut preparing, promise_with(3, &voted(6, [1, 2, 5])));
-    let next_roster = preparing.rosters.heir.as_ref().map(|(ballot, _)| *ballot);
+    let next_roster = preparing.rosters.next.as_ref().map(|(ballot, _)| *ballot);
     assert!(next_roster == Some(at(6)), "M5: an earlier vote for a next roster hides a later one");
 
     let mut preparing = begin();
-    let later = Rosters { now: members(2, FIRST).into(), since: at(10), heir: None };
+    let later = Rosters { now: members(2, FIRST).into(), since: at(10), next: None };
     take(&mut preparing, promise_with(1, &later));
     let step = take(&mut preparing, promise_with(2, &later));
     assert!(step == Phase1Step::Overtaken, "M7: counts in members that came in force at a higher ballot");
@@ -121,7 +121,7 @@ fn m2_a_vote_for_a_next_roster_is_like_any_vote() {
         });
         let refuses =
             matches!(released.messages.first(), Some((_, Message::Proposer(ToProposer::Nack { .. }))));
-        (refuses, role.durable().head().rosters.heir.is_some())
+        (refuses, role.durable().head().rosters.next.is_some())
     };
     let prepare = |round| ToAcceptor::Prepare { ballot: at(round), after: Slot::ZERO };
     deliver(prepare(5));
@@ -149,7 +149,7 @@ fn changing(next_roster: &Roster) -> (Proposer, Ballot) {
 }
 
 fn ask(leader: &mut Proposer, next_roster: &Roster) {
-    let reconfig = ReconfigRequest { heir: next_roster.clone(), without: Default::default() };
+    let reconfig = ReconfigRequest { next: next_roster.clone(), without: Default::default() };
     hear(leader, ADMIN, ToProposer::Change { request: 1, wish: Box::new(reconfig) });
 }
 
@@ -190,7 +190,7 @@ fn m2_m3_m6_a_leader_finishes_one_reconfiguration_step_by_step() {
     let rosters = |leader: &Proposer| leader.leadership().expect("it leads").1.clone();
     assert!(rosters(&leader).now.number == 1, "M2: one vote puts a next roster in force");
     ask(&mut leader, &members(2, [1, 2, 5]));
-    let kept = rosters(&leader).heir.is_some_and(|(_, kept)| *kept == next_roster);
+    let kept = rosters(&leader).next.is_some_and(|(_, kept)| *kept == next_roster);
     assert!(kept, "M6: offers another next roster after acceptors were asked");
     accepted(&mut leader, ballot, 2, 1, ballot);
     assert!(rosters(&leader).now.number == 2);
@@ -207,7 +207,7 @@ fn m9_old_and_new_learners_must_have_synced() {
     let mut reports = LearnerReports::default();
     reports.record(LearnerId(1), Slot(9), None);
     let next_roster = roster(2, members(1, FIRST).quorums, 3);
-    let both = Rosters { heir: Some((at(5), next_roster.into())), ..Rosters::formed(members(1, FIRST)) };
+    let both = Rosters { next: Some((at(5), next_roster.into())), ..Rosters::formed(members(1, FIRST)) };
     let floor = reports.max_floor(Slot::FIRST, Slot(9), &both);
     assert!(floor == Slot::FIRST, "M9: the floor follows the old learners alone");
 }

@@ -99,7 +99,7 @@ async fn attack_acceptor(daemons: &Daemons, acceptor: AcceptorId) {
     let now = membership::discover(cluster, TIMEOUT).await.unwrap().rosters.now;
     let mut next_roster = Roster { number: now.number + 1, ..(*now).clone() };
     next_roster.disks.insert(acceptor, DiskId(9));
-    let reconfig = Box::new(ReconfigRequest { heir: next_roster, without: [acceptor].into() });
+    let reconfig = Box::new(ReconfigRequest { next: next_roster, without: [acceptor].into() });
     for proposer in cluster.proposers.keys() {
         let change = ToProposer::Change { request: 1, wish: reconfig.clone() };
         say(connect(cluster, (*proposer).into()).await, vec![Message::Proposer(change)]).await;

@@ -48,7 +48,7 @@ fn two_intact_disks_of_three_serve_if_the_third_died_before_the_vote() {
         let daemons = interrupted_at("bringing the new members up to date").await;
         daemons.client().put("key", "after").await.expect("a vote began without a quorum");
         let status = synod_operator::status::status(&daemons.cluster).await;
-        assert!(status.acceptors.quorum && status.heir.is_none(), "{status}");
+        assert!(status.acceptors.quorum && status.next_roster.is_none(), "{status}");
     });
 }
 
@@ -57,7 +57,10 @@ fn status_names_an_unfinished_change_and_both_ways_out_work() {
     for_seeds(async || {
         let mut daemons = interrupted_at("asking the acceptors to vote").await;
         let status = synod_operator::status::status(&daemons.cluster).await;
-        assert!(!status.acceptors.quorum && status.heir == Some(2), "status counts a quorum: {status}");
+        assert!(
+            !status.acceptors.quorum && status.next_roster == Some(2),
+            "status counts a quorum: {status}"
+        );
         for text in ["unfinished reconfiguration", "start a2, and it finishes", "synod admin recover"] {
             assert!(status.to_string().contains(text), "{status}");
         }

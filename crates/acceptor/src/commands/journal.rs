@@ -145,7 +145,7 @@ fn position_texts(positions: &DiskPositions) -> Vec<String> {
     positions.all().map(one).collect()
 }
 
-fn members(Rosters { now, heir: next_roster, .. }: &Rosters) -> String {
+fn members(Rosters { now, next: next_roster, .. }: &Rosters) -> String {
     let vote =
         next_roster.as_ref().map(|(ballot, next)| format!(", voted for number {} at {ballot}", next.number));
     format!("members number {}{}", now.number, vote.unwrap_or_default())
@@ -212,8 +212,8 @@ fn record_json(record: &Record) -> Json {
         Record::Rosters { rosters } => json!({
             "kind": "members",
             "number": rosters.now.number,
-            "heir": rosters.heir.as_ref().map(|(_, next)| next.number),
-            "ballot": rosters.heir.as_ref().map(|(ballot, _)| ballot.to_string()),
+            "heir": rosters.next.as_ref().map(|(_, next)| next.number),
+            "ballot": rosters.next.as_ref().map(|(ballot, _)| ballot.to_string()),
         }),
         Record::Positions { positions } => json!({ "kind": "positions", "disks": position_texts(positions) }),
     }

@@ -18,7 +18,7 @@ use super::Head;
 impl Head {
     /// Applies a vote for a next roster, or records that a newer roster has taken effect.
     pub(super) fn apply_rosters(&mut self, rosters: &Rosters) {
-        if let Some((ballot, _)) = &rosters.heir {
+        if let Some((ballot, _)) = &rosters.next {
             assert!(
                 *ballot >= self.promised,
                 "M2: votes for a next roster at {ballot:?} after promise {:?}",
@@ -57,7 +57,7 @@ impl Head {
         // Third, the proposed next roster admits this disk. The disk then keeps waiting, however
         // many rosters it has missed.
         let is_proposed = rosters
-            .heir
+            .next
             .as_ref()
             .zip(self.formation.disk())
             .is_some_and(|((_, next), disk)| next.is_member((self.acceptor, disk)));

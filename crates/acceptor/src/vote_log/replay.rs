@@ -196,7 +196,7 @@ mod tests {
             ..Head::empty(AcceptorId(1))
         };
         replayed.positions.record(DiskPosition::new(DiskId(2), 300));
-        replayed.rosters.heir = Some((ballot, replayed.rosters.now.clone()));
+        replayed.rosters.next = Some((ballot, replayed.rosters.now.clone()));
         let durable = Durable::from_head(replayed.clone());
         assert!(check_head(&durable, &replayed).is_ok());
         let behind: [fn(&mut Head); 7] = [

@@ -32,7 +32,7 @@ impl Voting {
         received: &Rosters,
         effects: &mut Effects<Record, T>,
     ) -> RosterOutcome {
-        if let Some((ballot, next)) = &received.heir
+        if let Some((ballot, next)) = &received.next
             && !self.may_vote_for_roster(*ballot, next.number, received, effects)
         {
             return RosterOutcome::Refused;
@@ -44,7 +44,7 @@ impl Voting {
             return RosterOutcome::Known;
         }
 
-        match &rosters.heir {
+        match &rosters.next {
             Some((ballot, next)) => info!(%ballot, number = next.number, "voted for a membership change"),
             None => info!(number = rosters.now.number, "a new membership is in effect"),
         }
@@ -65,7 +65,7 @@ impl Voting {
             return false;
         }
 
-        if rosters.version() == received.version() && rosters.heir != received.heir {
+        if rosters.version() == received.version() && rosters.next != received.next {
             error!(%ballot, number, "M2: refused to vote for a second membership change in one ballot");
             return false;
         }

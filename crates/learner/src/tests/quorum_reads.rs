@@ -377,7 +377,7 @@ fn m8_a_reconfiguration_restarts_a_round_and_it_asks_the_next_roster_too() {
     next_roster.disks = (5..=9).map(|id| (AcceptorId(id), DiskId(id.into()))).collect();
     next_roster.quorums = QuorumSystem::majority(next_roster.disks.keys().copied()).unwrap();
     let vote = Ballot { round: 1, proposer: ProposerId(1), life: 1 };
-    let received = Rosters { heir: Some((vote, next_roster.into())), ..Rosters::formed(roster()) };
+    let received = Rosters { next: Some((vote, next_roster.into())), ..Rosters::formed(roster()) };
     let ToLearner::QuorumReadReply { round, highest, disk, positions, .. } = reply(3, INCARNATION + 1, 2)
     else {
         unreachable!()

@@ -123,7 +123,7 @@ async fn apply_change(
         // current acceptors, because any of them may lag or be down. That is safe, because the
         // reconfiguration's joint-consensus step waits for a quorum in any case.
         let request = ReconfigRequest {
-            heir: next_roster(registry, &rosters, &list, &next).await?,
+            next: next_roster(registry, &rosters, &list, &next).await?,
             without: rosters.acceptors(),
         };
         if !has_asked && matches!(change, Change::Remove(_)) {
@@ -134,7 +134,7 @@ async fn apply_change(
         has_asked = true;
         rosters = tokio::select! {
             biased;
-            newer = settled_from(registry, request.heir.number) => newer,
+            newer = settled_from(registry, request.next.number) => newer,
             error = keep_requesting(registry, &request, silent_since) => return Err(error),
         };
         *silent_since = None;

@@ -180,7 +180,7 @@ fn keep_fault_tolerance(
     let acceptors_now = now.quorums.failures_survived();
     let acceptors_next = next.quorums.failures_survived();
     if is_refused(acceptors_now, acceptors_next) {
-        return Err(ReconfigurationError::Fewer { now: acceptors_now, heir: acceptors_next });
+        return Err(ReconfigurationError::Fewer { now: acceptors_now, next: acceptors_next });
     }
 
     // One learner must remain. Learners limit the cluster's tolerance only if fewer of them may be
@@ -345,7 +345,7 @@ pub(super) async fn drive_reconfiguration(
             next_proposer += 1;
             proposers[(next_proposer - 1) % proposers.len()]
         });
-        let change = ReconfigRequest { heir: next.clone(), without: edit.without.clone() };
+        let change = ReconfigRequest { next: next.clone(), without: edit.without.clone() };
         match cluster.reconfigure(peer, change, rpc_timeout(timeout)).await {
             Ok(ReconfigReply::Done { untold }) => {
                 let message = format!(
@@ -353,7 +353,7 @@ pub(super) async fn drive_reconfiguration(
                     AcceptorList(untold.clone())
                 );
                 if untold.is_empty() || wait.record(Awaited::Notification(untold), 0, &message) > timeout {
-                    return Ok(Some(Rosters { now: next.into(), since: rosters.since, heir: None }));
+                    return Ok(Some(Rosters { now: next.into(), since: rosters.since, next: None }));
                 }
                 (hint, leader_seen_at) = (Some(peer), Instant::now());
             }
@@ -363,7 +363,7 @@ pub(super) async fn drive_reconfiguration(
             }
             Ok(ReconfigReply::Other(other)) if other.now.number > rosters.now.number => return Ok(None),
             Ok(ReconfigReply::Other(other)) => {
-                let number = other.heir.map_or(other.now.number, |(_, next)| next.number);
+                let number = other.next.map_or(other.now.number, |(_, next)| next.number);
                 leader_seen_at = Instant::now();
                 let message = format!("waiting for another membership change, to version {number}");
                 if wait.record(Awaited::OtherChange, number, &message) > ACCEPTOR_TIMEOUT.min(timeout) {

@@ -60,7 +60,7 @@ impl FakeCluster {
                     learners: Vec::new(),
                     held: Vec::new(),
                     full: Vec::new(),
-                    heir: None,
+                    next_roster: None,
                 })
             }
             NodeId::Learner(_) | NodeId::Client(_) => Status::Learner(LearnerStatus {

@@ -120,10 +120,10 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
     }
 
     // `cluster.members` is the number of the newest roster that this command has found. If the
-    // acceptors report an older roster, ignore any next roster (`heir`) that they have voted for,
+    // acceptors report an older roster, ignore any next roster that they have voted for,
     // because that vote is outdated too.
     if rosters.now.number < cluster.members {
-        rosters.heir = None;
+        rosters.next = None;
     }
     voters.extend(newcomers(cluster, &rosters, &acceptor_states).await);
     Disks { signs, rosters, voters }

@@ -205,7 +205,10 @@ impl Facts {
             working,
             reliable: Nodes::new(),
             full: self.members().into_iter().filter(|node| self.is_full(*node)).collect(),
-            max_lost_acceptors: table.heir.and(self.unfinished_change()).map(|it| it.spare_acceptors()),
+            max_lost_acceptors: table
+                .next_roster
+                .and(self.unfinished_change())
+                .map(|it| it.spare_acceptors()),
         };
 
         let mut topology = Topology::new(&self.cluster, members, &self.reports);

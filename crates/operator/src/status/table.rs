@@ -49,7 +49,7 @@ impl ClusterStatus {
             }
             None => writeln!(f, "leader     none answers")?,
         }
-        if let Some(next_roster) = self.heir {
+        if let Some(next_roster) = self.next_roster {
             writeln!(f, "members    about to change, from version {} to {next_roster}", self.members)?;
         }
         self.servers(f)?;

@@ -40,7 +40,7 @@ pub(super) fn leading(round: u64, proposer: u16) -> Status {
         learners: Vec::new(),
         held: Vec::new(),
         full: Vec::new(),
-        heir: None,
+        next_roster: None,
     })
 }
 

@@ -19,7 +19,7 @@ pub(super) struct UnfinishedChange<'a> {
 
 impl<'a> UnfinishedChange<'a> {
     pub(super) fn of(rosters: &'a Rosters, voters: &'a [Voter]) -> Option<UnfinishedChange<'a>> {
-        let (_, next) = rosters.heir.as_ref()?;
+        let (_, next) = rosters.next.as_ref()?;
         Some(UnfinishedChange { old: &rosters.now, next, voters })
     }
 
@@ -27,11 +27,11 @@ impl<'a> UnfinishedChange<'a> {
     pub(super) fn amend(&self, status: &mut ClusterStatus) {
         // If there is a leader and it knows of no next roster, it was elected without finding the
         // vote. The vote is then obsolete.
-        if status.leader.is_some() && status.heir.is_none() {
+        if status.leader.is_some() && status.next_roster.is_none() {
             return;
         }
 
-        status.heir = Some(self.next.number);
+        status.next_roster = Some(self.next.number);
         let acceptors = &mut status.acceptors;
 
         let needs = Vec::from_iter(

@@ -119,7 +119,7 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
         Status::Acceptor(acceptor) if acceptor.full => Some("full disk"),
         Status::Learner(learner) if learner.full => Some("full disk"),
         Status::Learner(learner) if learner.in_doubt => Some("suspected divergence"),
-        Status::Proposer(proposer) if proposer.heir.is_some() => Some("reconfiguration under way"),
+        Status::Proposer(proposer) if proposer.next_roster.is_some() => Some("reconfiguration under way"),
         Status::Acceptor(_) | Status::Proposer(_) | Status::Learner(_) => None,
     };
     let release = report.as_ref().map_or(health.version, |report| report.release.clone());

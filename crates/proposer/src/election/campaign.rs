@@ -318,7 +318,7 @@ mod tests {
     /// The rosters that an acceptor reports after it has voted for a next roster.
     fn next_roster(round: u64, acceptors: u16) -> Box<Rosters> {
         let next = Arc::new(Roster { number: 2, ..roster(acceptors, 1) });
-        Box::new(Rosters { heir: Some((ballot(round), next)), ..Rosters::formed(roster(3, 1)) })
+        Box::new(Rosters { next: Some((ballot(round), next)), ..Rosters::formed(roster(3, 1)) })
     }
 
     #[test]
@@ -346,7 +346,7 @@ mod tests {
     fn m7_no_ballot_counts_in_members_that_came_in_force_at_a_higher_one() {
         let mut phase1 = phase1(1);
         let now = Arc::new(Roster { number: 2, ..roster(3, 1) });
-        let rosters = Box::new(Rosters { now, since: ballot(3), heir: None });
+        let rosters = Box::new(Rosters { now, since: ballot(3), next: None });
         on_promise(&mut phase1, 1, promise(0, 0, &[], true));
         let step = on_promise(&mut phase1, 2, Promise { rosters, ..promise(0, 0, &[], true) });
         assert_eq!(step, Phase1Step::Overtaken);

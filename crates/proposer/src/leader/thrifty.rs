@@ -87,7 +87,7 @@ impl Thrifty {
         let member_count = members.len();
         let order: Vec<_> = members.iter().copied().chain(others).collect();
 
-        let all_at_once = tuning.thrifty_ms == 0 || rosters.heir.is_some();
+        let all_at_once = tuning.thrifty_ms == 0 || rosters.next.is_some();
         let quorum_size = if all_at_once { member_count } else { rosters.now.quorums.phase2() };
         let ranked = order.iter().filter(|_| quorum_size < order.len());
 

@@ -50,7 +50,7 @@ fn m3_a_phase2_quorum_of_the_next_roster_must_hold_all_slots() {
         let wish = Box::new(request_for(of([1, 2, 3, 5], 2, sizes)));
         world.message(C7, ToProposer::Change { request: 4, wish });
         world.message(acceptor(5), accepted(ballot, &[1], 0));
-        assert!(world.proposer.rosters().heir.is_some(), "M4: votes count in both");
+        assert!(world.proposer.rosters().next.is_some(), "M4: votes count in both");
         let asks = [5, 1, 2, 3].map(|id| {
             let sent = world.message(acceptor(id), accepted(ballot, &[], 1));
             sent.iter().any(|(_, message)| matches!(message, Message::Acceptor(ToAcceptor::Rosters(_))))

@@ -43,7 +43,7 @@ fn knows(ballot: Ballot, held: u64, number: u64, vote: Ballot) -> ToProposer {
 fn rosters_sent(sent: &Sent) -> Vec<(NodeId, u64, bool)> {
     let rosters = |(to, message): &(NodeId, Message)| match message {
         Message::Acceptor(ToAcceptor::Rosters(rosters)) => {
-            Some((*to, rosters.now.number, rosters.heir.is_some()))
+            Some((*to, rosters.now.number, rosters.next.is_some()))
         }
         _ => None,
     };
@@ -59,9 +59,9 @@ fn in_joint_step() -> (World, Ballot) {
         ask(&mut world),
         ReconfigReply::UnderWay(ReconfigProgress { silent: vec![A4], ..ReconfigProgress::default() })
     );
-    assert!(world.proposer.rosters().heir.is_none(), "M3: nothing counts in it yet");
+    assert!(world.proposer.rosters().next.is_none(), "M3: nothing counts in it yet");
     world.message(acceptor(4), accepted(ballot, &[1], 0));
-    assert_eq!(world.proposer.rosters().heir, Some((ballot, Arc::new(next_roster()))));
+    assert_eq!(world.proposer.rosters().next, Some((ballot, Arc::new(next_roster()))));
     (world, ballot)
 }
 
@@ -207,7 +207,7 @@ fn m3_new_members_must_hold_all_that_was_under_way_before_they_counted() {
     (1..=2).for_each(|tag| drop(world.message(C7, propose(tag, 1))));
     ask(&mut world);
     (1..=4).for_each(|id| drop(world.message(acceptor(id), accepted(ballot, &[], 0))));
-    assert!(world.proposer.rosters().heir.is_some());
+    assert!(world.proposer.rosters().next.is_some());
     (1..=4).for_each(|id| drop(world.message(acceptor(id), accepted(ballot, &[1, 2], 0))));
     for (held, asks) in [(1, false), (2, true)] {
         world.message(acceptor(1), accepted(ballot, &[], held));
@@ -231,7 +231,7 @@ fn an_abandoned_reconfiguration_is_aborted_only_before_the_vote() {
     world.message(acceptor(4), accepted(ballot, &[], 1));
     assert_ne!(rosters_sent(&world.message(acceptor(1), accepted(ballot, &[], 1))), []);
     check(&mut world, ballot);
-    assert!(world.proposer.rosters().heir.is_some(), "some acceptor may have voted for it");
+    assert!(world.proposer.rosters().next.is_some(), "some acceptor may have voted for it");
 }
 
 #[test]
@@ -248,16 +248,16 @@ fn m3_new_members_are_brought_up_to_date_before_anything_counts_in_them() {
         ask(&mut world),
         ReconfigReply::UnderWay(ReconfigProgress { slots: 1, ..ReconfigProgress::default() })
     );
-    assert!(world.proposer.rosters().heir.is_none());
+    assert!(world.proposer.rosters().next.is_none());
     world.message(acceptor(4), accepted(ballot, &[1], 1));
-    assert!(world.proposer.rosters().heir.is_some());
+    assert!(world.proposer.rosters().next.is_some());
 }
 
 /// A new leader whose Phase 1 finds a vote for a next roster.
 fn inheriting() -> (World, Ballot) {
     let (mut world, ballot) = proposer_with(tuning(), 3).preparing(Ballot::NONE);
     let vote = (Ballot { round: 0, ..ballot }, Arc::new(next_roster()));
-    let rosters = Rosters { heir: Some(vote), ..Rosters::formed(roster(3, 1)) };
+    let rosters = Rosters { next: Some(vote), ..Rosters::formed(roster(3, 1)) };
     let ToProposer::Promise(base) = promise(ballot, 2, &[]) else { unreachable!() };
     let base = ToProposer::Promise(Promise { rosters: Box::new(rosters), ..base });
     let sent = world.message(acceptor(1), base);
@@ -276,12 +276,12 @@ fn inheriting() -> (World, Ballot) {
 fn m6_an_inherited_reconfiguration_is_finished_unasked_and_no_other_begins() {
     let (mut world, ballot) = inheriting();
     let other = Roster { number: 2, ..roster(3, 1) };
-    assert!(matches!(ask_for(&mut world, other), ReconfigReply::Other(rosters) if rosters.heir.is_some()));
+    assert!(matches!(ask_for(&mut world, other), ReconfigReply::Other(rosters) if rosters.next.is_some()));
     for _ in 0..=TIMEOUT_CHECKS {
         [1, 3, 4].into_iter().for_each(|id| drop(world.message(acceptor(id), accepted(ballot, &[], 0))));
         world.timer(Timer::Check);
     }
-    assert!(world.proposer.rosters().heir.is_some(), "it may be in force already, however slow it is");
+    assert!(world.proposer.rosters().next.is_some(), "it may be in force already, however slow it is");
     world.message(acceptor(1), accepted(ballot, &[], 2));
     assert_eq!(rosters_sent(&world.message(acceptor(4), accepted(ballot, &[], 1))), [], "it lacks slot 2");
     assert_ne!(rosters_sent(&world.message(acceptor(4), accepted(ballot, &[], 2))), []);
@@ -379,10 +379,10 @@ fn m5_a_candidate_stays_connected_to_the_next_roster() {
     world.message(L1, subscribe(1));
     let next = Arc::new(next_roster());
     let voted = Ballot { round: 1, proposer: ProposerId(2), life: 1 };
-    let base = Rosters { heir: Some((voted, Arc::clone(&next))), ..Rosters::formed(roster(3, 1)) };
+    let base = Rosters { next: Some((voted, Arc::clone(&next))), ..Rosters::formed(roster(3, 1)) };
     world.proposer.on_rosters(&base, &mut Out::default());
     world.proposer.campaign(Rerun::NONE, &mut Out::default());
-    assert_eq!((world.proposer.rosters().heir.as_ref(), world.proposer.extra_roster()), (None, Some(&next)));
+    assert_eq!((world.proposer.rosters().next.as_ref(), world.proposer.extra_roster()), (None, Some(&next)));
 }
 
 #[test]
@@ -393,7 +393,7 @@ fn a_leader_that_steps_down_keeps_dialing_the_next_roster_until_it_is_not_needed
     let rival = Ballot { round: ballot.round + 1, proposer: ProposerId(2), life: 1 };
     let same_members = Roster { number: 2, ..roster(3, 1) };
     let other_vote =
-        Rosters { heir: Some((rival, Arc::new(same_members.clone()))), ..Rosters::formed(roster(3, 1)) };
+        Rosters { next: Some((rival, Arc::new(same_members.clone()))), ..Rosters::formed(roster(3, 1)) };
     world.proposer.on_rosters(&other_vote, &mut Out::default());
     assert!(is_dialed(&world.proposer), "the dial ends with the ballot");
 
@@ -417,10 +417,10 @@ fn m3_a_new_disk_must_be_there_even_if_nobody_waits_for_its_slots() {
     let (mut world, ballot) = World::leading();
     let mut next = Roster { number: 2, ..roster(3, 1) };
     next.disks.insert(AcceptorId(3), DiskId(99));
-    let wish = ReconfigRequest { heir: next, without: [AcceptorId(3)].into() };
+    let wish = ReconfigRequest { next, without: [AcceptorId(3)].into() };
     world.message(C7, ToProposer::Change { request: 4, wish: Box::new(wish) });
     (1..=3).for_each(|id| drop(world.message(acceptor(id), accepted(ballot, &[], 0))));
-    assert!(world.proposer.rosters().heir.is_none());
+    assert!(world.proposer.rosters().next.is_none());
 }
 
 /// What the old disk voted for, the new one still needs.
@@ -438,7 +438,7 @@ fn m1_a_new_disk_is_sent_the_slots_on_which_the_one_before_has_voted() {
     let sent = world.message(acceptor(2), ToProposer::Accepted(Accepted { disk: new.into(), ..answer }));
     assert_eq!(accepts(&sent, acceptor(2)), [1]);
     // The old disk is back, and holds what the new one lacks.
-    assert!(world.proposer.rosters().heir.is_some());
+    assert!(world.proposer.rosters().next.is_some());
     (1..=3).for_each(|id| drop(world.message(acceptor(id), accepted(ballot, &[1], 0))));
     [2, 1].into_iter().for_each(|id| {
         assert_eq!(
@@ -462,7 +462,7 @@ fn an_operator_may_exempt_an_acceptor_later() {
     let wish = ReconfigRequest { without: [AcceptorId(2)].into(), ..request_for(next_roster()) };
     world.message(C7, ToProposer::Change { request: 5, wish: Box::new(wish) });
     world.message(acceptor(1), accepted(ballot, &[], 0));
-    assert_eq!(world.proposer.rosters().heir, Some((ballot, Arc::new(next_roster()))));
+    assert_eq!(world.proposer.rosters().next, Some((ballot, Arc::new(next_roster()))));
 }
 
 #[test]
@@ -485,7 +485,7 @@ fn new_members_that_do_not_keep_up_hold_up_writes_only_for_a_while() {
             votes.into_iter().for_each(|(id, on)| drop(world.message(acceptor(id), accepted(ballot, on, 0))));
             world.timer(Timer::Check);
         }
-        assert_eq!((world.chosen(), world.proposer.rosters().heir.is_none()), (chosen, chosen == 2));
+        assert_eq!((world.chosen(), world.proposer.rosters().next.is_none()), (chosen, chosen == 2));
     }
 }
 

@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn m9_during_a_reconfiguration_the_floor_obeys_both_rosters() {
         let mut fixture = reports(1, &[(1, 90), (3, 40)]);
-        fixture.rosters.heir = Some((Ballot::NONE, Arc::new(Roster { number: 2, ..roster(1, 3) })));
+        fixture.rosters.next = Some((Ballot::NONE, Arc::new(Roster { number: 2, ..roster(1, 3) })));
         assert_eq!(fixture.max_floor(Slot::FIRST, ALL), Slot(41), "l1 alone would do for the old ones");
         assert_eq!(fixture.reports.behind(&roster(1, 3), Slot(50)), [LearnerId(2), LearnerId(3)]);
         fixture.reports.record(LearnerId(3), Slot(40), Some(Slot(20)));

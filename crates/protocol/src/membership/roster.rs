@@ -216,7 +216,8 @@ pub struct Rosters {
     pub since: Ballot,
     /// The next roster, and the ballot of the latest vote for it. The next roster may have taken
     /// effect already, without this process knowing.
-    pub heir: Option<(Ballot, Arc<Roster>)>,
+    #[serde(rename = "heir")]
+    pub next: Option<(Ballot, Arc<Roster>)>,
 }
 
 impl Default for Rosters {
@@ -233,12 +234,12 @@ pub type RosterVersion = (u64, Ballot);
 impl Rosters {
     /// The state right after a formation with this roster.
     pub fn formed(first: Roster) -> Rosters {
-        Rosters { now: Arc::new(first), since: Ballot::NONE, heir: None }
+        Rosters { now: Arc::new(first), since: Ballot::NONE, next: None }
     }
 
     /// The version of these rosters.
     pub fn version(&self) -> RosterVersion {
-        (self.now.number, self.heir.as_ref().map_or(Ballot::NONE, |(ballot, _)| *ballot))
+        (self.now.number, self.next.as_ref().map_or(Ballot::NONE, |(ballot, _)| *ballot))
     }
 
     /// A copy of these rosters, if they are newer than `version`.
@@ -256,7 +257,7 @@ impl Rosters {
 
         let is_newer = other.now.number == self.now.number && other.version() > self.version();
         if is_newer {
-            self.heir = other.heir.clone();
+            self.next = other.next.clone();
         }
         is_newer
     }
@@ -264,12 +265,12 @@ impl Rosters {
     /// A copy that has only the current roster, and no next roster.
     #[must_use]
     pub fn in_force(&self) -> Rosters {
-        Rosters { heir: None, ..self.clone() }
+        Rosters { next: None, ..self.clone() }
     }
 
     /// The current roster, followed by the next roster if there is one.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Roster>> {
-        std::iter::once(&self.now).chain(self.heir.as_ref().map(|(_, next)| next))
+        std::iter::once(&self.now).chain(self.next.as_ref().map(|(_, next)| next))
     }
 
     /// The acceptors of the current roster and of the next roster.
@@ -312,7 +313,7 @@ mod tests {
     #[test]
     fn m4_m5_during_a_reconfiguration_a_quorum_is_one_of_both_rosters() {
         let mut rosters = Rosters::formed(roster(1, &[(1, 11), (2, 22), (3, 33)]));
-        rosters.heir = Some((ballot(2), Arc::new(roster(2, &[(1, 11), (3, 33), (4, 44)]))));
+        rosters.next = Some((ballot(2), Arc::new(roster(2, &[(1, 11), (3, 33), (4, 44)]))));
         for quorum in [Rosters::is_phase1, Rosters::is_phase2] {
             assert!(quorum(&rosters, &voters(&[(1, 11), (3, 33)])));
             assert!(!quorum(&rosters, &voters(&[(1, 11), (2, 22)])), "of the old one alone");
@@ -326,7 +327,7 @@ mod tests {
         let [first, next, rival, third] = [1, 2, 2, 3].map(|number| roster(number, &[(1, 10 + number)]));
         let with = |round, next: &Roster| {
             let mut other = Rosters::formed(first.clone());
-            other.heir = Some((ballot(round), Arc::new(next.clone())));
+            other.next = Some((ballot(round), Arc::new(next.clone())));
             other
         };
         let mut known = Rosters::formed(first.clone());

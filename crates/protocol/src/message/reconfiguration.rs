@@ -16,7 +16,7 @@ use crate::membership::roster::{Roster, Rosters};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReconfigRequest {
     /// The next roster, which directly follows the roster that is in effect.
-    pub heir: Roster,
+    pub next: Roster,
     /// The acceptors of the next roster that the leader need not wait for: they may lack slots or
     /// be unreachable. All other acceptors must catch up first. So must an acceptor whose disk
     /// isn't in the current roster, even if it is listed here.

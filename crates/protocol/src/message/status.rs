@@ -59,7 +59,8 @@ pub struct ProposerStatus {
     /// Acceptors whose disks are full.
     pub full: Vec<AcceptorId>,
     /// The number of the next roster, during a reconfiguration.
-    pub heir: Option<u64>,
+    #[serde(rename = "heir")]
+    pub next_roster: Option<u64>,
 }
 
 /// What a proposer is doing.

@@ -155,7 +155,7 @@ impl Summarize for ToProposer {
                 MessageSummary::Subscribe { next: subscribe.next, synced: subscribe.synced }
             }
             ToProposer::Settle { slot } => MessageSummary::Settle { slot: *slot },
-            ToProposer::Change { wish, .. } => MessageSummary::Change { number: wish.heir.number },
+            ToProposer::Change { wish, .. } => MessageSummary::Change { number: wish.next.number },
             ToProposer::Status { .. } => MessageSummary::AskStatus,
             // Leaders ignore these usage reports of older learners, so they aren't traced.
             ToProposer::Took(_) => return,
@@ -257,7 +257,7 @@ fn summarize_to_client(message: &ToClient) -> MessageSummary {
 }
 
 fn summarize_rosters(rosters: &Rosters) -> MessageSummary {
-    match &rosters.heir {
+    match &rosters.next {
         Some((ballot, next)) => MessageSummary::Rosters { number: next.number, ballot: Some(*ballot) },
         None => MessageSummary::Rosters { number: rosters.now.number, ballot: None },
     }

@@ -79,5 +79,5 @@ fn only_a_quorum_of_whole_disks_in_both_rosters_proves_that_nothing_is_missing()
     assert!(!is_complete(|all| all[1].is_whole = false), "a damaged journal");
     assert!(!is_complete(|all| all[1].disk.id = DiskId(9)), "a disk that is no member");
     assert!(!is_complete(|all| _ = all[0].positions.record(DiskPosition { id: DiskId(2), position: 51 })));
-    assert!(!is_complete(|all| all[0].rosters.heir = Some((ballot(1), Arc::new(roster(2, &[1, 4, 5]))))));
+    assert!(!is_complete(|all| all[0].rosters.next = Some((ballot(1), Arc::new(roster(2, &[1, 4, 5]))))));
 }

@@ -171,7 +171,7 @@ mod tests {
             learners: Vec::new(),
             held: Vec::new(),
             full: Vec::new(),
-            heir: None,
+            next_roster: None,
         };
         Observation { node: ballot.proposer.into(), status: Some(Status::Proposer(status)) }
     }

@@ -326,7 +326,7 @@ impl Admin {
             }
             Step::Members { toml: false, output } => {
                 let present = membership::discover(&invocation.cluster, membership::RPC_TIMEOUT).await?;
-                let next_roster = status::status(&present.cluster).await.heir;
+                let next_roster = status::status(&present.cluster).await.next_roster;
                 output.result(
                     &members_object(&present, next_roster),
                     membership::describe(&present, next_roster),

@@ -140,7 +140,7 @@ impl Coordinator {
             learners: Vec::new(),
             held: Vec::new(),
             full: Vec::new(),
-            heir: None,
+            next_roster: None,
         }
     }
 }

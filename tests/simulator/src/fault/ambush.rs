@@ -36,8 +36,8 @@ enum Moment {
 impl Moment {
     fn has_come(self, from: NodeId, message: &Message) -> bool {
         match (self, message) {
-            (Moment::NextRoster, Message::Acceptor(ToAcceptor::Rosters(rosters))) => rosters.heir.is_some(),
-            (Moment::InForce, Message::Acceptor(ToAcceptor::Rosters(rosters))) => rosters.heir.is_none(),
+            (Moment::NextRoster, Message::Acceptor(ToAcceptor::Rosters(rosters))) => rosters.next.is_some(),
+            (Moment::InForce, Message::Acceptor(ToAcceptor::Rosters(rosters))) => rosters.next.is_none(),
             (Moment::Accept, Message::Acceptor(ToAcceptor::Accept(accept))) => !accept.entries.is_empty(),
             (Moment::Prepare, Message::Acceptor(ToAcceptor::Prepare { .. }))
             | (Moment::Promise, Message::Proposer(ToProposer::Promise(_)))

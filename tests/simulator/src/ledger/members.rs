@@ -29,7 +29,7 @@ impl Ledger {
         check(same.is_none_or(|known| known.now == rosters.now), "M2", || {
             format!("{:?} counts in {:?}, and {same:?} came in force", ballot, rosters.now)
         })?;
-        seen.add(Happening::CountedInBoth, u64::from(rosters.heir.is_some()));
+        seen.add(Happening::CountedInBoth, u64::from(rosters.next.is_some()));
         self.counted.insert(ballot, rosters.clone());
         let voted: Vec<Slot> = self
             .votes

@@ -14,7 +14,7 @@ fn next_roster(number: u64) -> Roster {
 /// Asks for a vote for `next` at a ballot of p1.
 fn vote(round: u64, next: Roster) -> ToAcceptor {
     let next_roster = Some((ballot(round, 1), next.into()));
-    ToAcceptor::Rosters(Box::new(Rosters { heir: next_roster, ..Rosters::formed(first()) }))
+    ToAcceptor::Rosters(Box::new(Rosters { next: next_roster, ..Rosters::formed(first()) }))
 }
 
 fn in_force(roster: Roster) -> ToAcceptor {
@@ -47,7 +47,7 @@ fn m2_a_vote_for_a_next_roster_follows_the_rules_of_a_vote() {
     };
     assert_eq!(reported.known, (1, ballot(4, 1)));
     let reported = promise(world.one(P2, prepare(5, 2, 0)));
-    assert_eq!(reported.rosters.heir.map(|(_, next)| (*next).clone()), Some(next_roster(2)));
+    assert_eq!(reported.rosters.next.map(|(_, next)| (*next).clone()), Some(next_roster(2)));
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn m10_a_new_disk_that_votes_for_its_admission_keeps_running_however_many_roster
         joins.form(FormStep::Join { disk: DISK, cluster, rosters: without(3).into() });
 
         let next = Some((ballot(5, 1), roster(7, &[(1, proposed), (3, 33)]).into()));
-        let request = ToAcceptor::Rosters(Box::new(Rosters { heir: next, ..without(6) }));
+        let request = ToAcceptor::Rosters(Box::new(Rosters { next, ..without(6) }));
         assert_eq!(joins.batch([(P1, request)]).halt.is_some(), ends, "M10: disk {proposed} is proposed");
     }
 }

@@ -40,6 +40,6 @@ impl Rosters {
     /// Whether the distinct `voters` contain a Phase-2 quorum. During a reconfiguration, a slot
     /// needs a quorum of both the current and the next roster (M4).
     pub fn is_phase2(&self, voters: &[Voter]) -> bool {
-        self.now.is_phase2(voters) && self.heir.as_ref().is_none_or(|(_, next)| next.is_phase2(voters))
+        self.now.is_phase2(voters) && self.next.as_ref().is_none_or(|(_, next)| next.is_phase2(voters))
     }
 }

@@ -360,7 +360,7 @@ impl Sandbox {
 
         let mut next = Roster { number: now.number + 1, ..(*now).clone() };
         next.disks.insert(acceptor, disk);
-        let change = ReconfigRequest { heir: next, without: BTreeSet::new() };
+        let change = ReconfigRequest { next, without: BTreeSet::new() };
         let mut answer = ReconfigReply::NotLeading { leader: None };
         let first = self.envelopes.len();
         for proposer in self.leaders() {

@@ -30,7 +30,7 @@ fn roster(number: u64) -> Roster {
 }
 
 fn rosters() -> Box<Rosters> {
-    Box::new(Rosters { now: roster(3).into(), since: ballot(), heir: Some((ballot(), roster(4).into())) })
+    Box::new(Rosters { now: roster(3).into(), since: ballot(), next: Some((ballot(), roster(4).into())) })
 }
 
 pub(super) fn session() -> SessionId {
@@ -125,7 +125,7 @@ pub(super) fn to_proposers() -> Vec<ToProposer> {
         ToProposer::Settle { slot: Slot(1) },
         ToProposer::Change {
             request: 1,
-            wish: Box::new(ReconfigRequest { heir: roster(4), without: [AcceptorId(2)].into() }),
+            wish: Box::new(ReconfigRequest { next: roster(4), without: [AcceptorId(2)].into() }),
         },
         ToProposer::Status { request: 1 },
     ]
@@ -241,7 +241,7 @@ fn statuses() -> Vec<Status> {
         learners: vec![LearnerId(1)],
         held: vec![(AcceptorId(1), Slot(6))],
         full: vec![AcceptorId(2)],
-        heir: Some(4),
+        next_roster: Some(4),
     };
     let learner = LearnerStatus {
         applied: Slot(1),
