@@ -33,7 +33,8 @@ mod rights;
 use synod_protocol::ClientId;
 use synod_protocol::command::{Refusal, SessionId};
 use synod_protocol::fair_scheduling::{CallerId, Flow};
-use synod_protocol::message::{HistoryRequest, KeyRange, QueryKind, QueryResult, RangeQuery};
+use synod_protocol::message::Query;
+use synod_protocol::message::{HistoryRequest, KeyRange, QueryResult, RangeQuery};
 use synod_protocol::rights::{Access, Actor, Rights};
 use synod_protocol::role::ProtocolViolation;
 use synod_protocol::tuning::Tuning;
@@ -209,7 +210,7 @@ impl Admission {
         match request {
             Request::Get(key) => identities.check(client, [Permission::Key(key, Access::Read)], machine),
             Request::RangeQuery(query) => {
-                identities.check(client, permission_for_query(query.want, &query.keys), machine)
+                identities.check(client, permission_for_query(query.decode()), machine)
             }
             Request::Watch(keys) | Request::WatchEvents(keys) => {
                 identities.check(client, [Permission::Keys(keys.borrowed(), Access::Read)], machine)
@@ -443,7 +444,9 @@ impl Request<'_> {
     fn reveals_keys(self) -> bool {
         match self {
             Request::Gets | Request::Watch(_) => true,
-            Request::RangeQuery(query) => query.want != QueryKind::Gateways && !query.wants_value_limit(),
+            Request::RangeQuery(query) => {
+                !matches!(query.decode(), Query::Gateways(_) | Query::RosterNumber | Query::ValueLimit)
+            }
             Request::HistoryFetch(request) => !matches!(request, HistoryRequest::Hold { .. }),
             Request::Attach
             | Request::Get(_)

@@ -44,9 +44,9 @@ use std::sync::Arc;
 
 use synod_protocol::fair_scheduling::{CALL_BYTES, CallerId};
 use synod_protocol::membership::disk_positions::DiskPositions;
+use synod_protocol::message::Query;
 use synod_protocol::message::{
-    Attach, Chosen, Consistency, Fetched, QueryKind, StateHashes, Status, StreamMode, ToClient, ToLearner,
-    ToProposer,
+    Attach, Chosen, Consistency, Fetched, StateHashes, Status, StreamMode, ToClient, ToLearner, ToProposer,
 };
 use synod_protocol::role::{Delay, Event, Never, ProtocolViolation, Role, RoleState, TimerKind};
 use synod_protocol::transport::handshake::Members;
@@ -292,7 +292,7 @@ impl<S: Storage> Learner<S> {
             job if !admission.take_turn(client, CALL_BYTES) => admission.defer(client, job),
             Job::Query(query) => {
                 let is_linearizable = query.consistency != Consistency::Stale;
-                if is_linearizable && query.want == QueryKind::Steps {
+                if is_linearizable && query.decode() == Query::TxnResults {
                     self.tombstones.results().answer(client, &query, admission, state, effects);
                 } else if !(is_linearizable
                     && self.watches.on_read_barrier(client, query.id, history, admission, state, effects))

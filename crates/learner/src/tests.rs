@@ -33,6 +33,7 @@ use std::collections::BTreeMap;
 
 use synod_protocol::cluster::{Cluster, Limits};
 use synod_protocol::command::{BatchBuilder, Call, Command, Operation, SessionId};
+use synod_protocol::message::QueryKind;
 use synod_protocol::message::{
     AsOf, Chosen, Consistency, Fetched, Message, Read, ReadOutcome, ReadReply, StreamMode, Subscribe,
     ToAcceptor, ToClient, ToProposer,

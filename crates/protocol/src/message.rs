@@ -32,7 +32,7 @@ pub use attach::{Attach, AttachState};
 pub use divergence::StateHashes;
 pub use formation::{FormStep, Formation, LegacyFormation};
 pub use history::{HistoryReply, HistoryRequest};
-pub use range::{LeaseInfo, QueryKind, QueryReply, QueryResult, RangePage, RangeQuery};
+pub use range::{LeaseInfo, Query, QueryKind, QueryReply, QueryResult, RangePage, RangeQuery};
 pub use reads::{
     AsOf, Consistency, Read, ReadOutcome, ReadReplies, ReadRepliesBuilder, ReadReply, Reads, ReadsBuilder,
 };

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use synod_protocol::command::{BatchVersion, Operation, Refusal};
-use synod_protocol::message::{KeyRange, QueryKind, SizeQuota};
+use synod_protocol::message::{KeyRange, Query, SizeQuota};
 use synod_protocol::rights::{
     Access, Actor, EtcdPassword, Grants, ROOT, Rights, RightsChange, RightsError, Secret, User,
 };
@@ -114,23 +114,22 @@ fn kept_leases<'a>(program: &FlatTxn<&'a [u8]>) -> BTreeSet<(&'a [u8], LeaseId)>
     kept.collect()
 }
 
-/// The permission that a query of the kind `want` over `keys` requires, if any.
-pub fn permission_for_query<'a>(want: QueryKind, keys: &'a KeyRange) -> Option<Permission<'a>> {
-    match want {
-        QueryKind::Records | QueryKind::Keys | QueryKind::Count => {
-            Some(Permission::Keys(keys.borrowed(), Access::Read))
-        }
-        QueryKind::Attached(lease) => Some(Permission::Attached(lease, Access::Read)),
+/// The permission that `query` requires, if any.
+pub fn permission_for_query(query: Query<'_>) -> Option<Permission<'_>> {
+    match query {
+        Query::Range(keys) => Some(Permission::Keys(keys.borrowed(), Access::Read)),
+        Query::Attached(lease) => Some(Permission::Attached(lease, Access::Read)),
+        Query::ValueLimit => None,
         // Any user may ask, because the reply shows only that user and that user's roles.
-        QueryKind::Rights => Some(Permission::User),
+        Query::Rights { .. } => Some(Permission::User),
         // As in etcd, any client may look up a lease whose id it knows. The reply reveals nothing
         // about keys to a user, because the learner omits the number of the lease's keys.
-        QueryKind::Leases if keys.single().is_some() => None,
-        QueryKind::Leases => Some(Permission::AllAttached(Access::Read)),
+        Query::Leases(ids) if ids.single().is_some() => None,
+        Query::Leases(_) => Some(Permission::AllAttached(Access::Read)),
         // A transaction's results go only to the user who owns its session, so no further
         // permission is needed.
-        QueryKind::Steps => None,
-        QueryKind::Gateways => Some(Permission::Root),
+        Query::TxnResults => None,
+        Query::Gateways(_) | Query::RosterNumber => Some(Permission::Root),
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use synod_link::{Frame, FrameReader, LinkError, PendingLink, Received};
 use synod_protocol::command::{Command, SessionId, commands};
+use synod_protocol::message::Query;
 use synod_protocol::message::{
     AcceptorStatus, Attach, AttachState, FormStep, Formation, Message, Propose, ProposeRefusal, QueryReply,
     QueryResult, RangePage, ReadOutcome, ReadReply, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
@@ -267,7 +268,7 @@ impl State {
                 };
                 Some(ToClient::ReadReplies(reads.iter().map(answer).collect()))
             }
-            ToLearner::Look(query) if query.wants_value_limit() => {
+            ToLearner::Look(query) if query.decode() == Query::ValueLimit => {
                 let as_of = self.machine.as_of();
                 let page = RangePage { revision: as_of.revision, count: 0, found: Vec::new(), next: None };
                 Some(ToClient::Seen(QueryReply {

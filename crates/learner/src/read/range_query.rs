@@ -20,7 +20,7 @@ use std::num::NonZeroU64;
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::fair_scheduling::CALL_BYTES;
 use synod_protocol::message::{
-    Consistency, KeyRange, LeaseInfo, QueryKind, QueryResult, RangePage, RangeQuery,
+    Consistency, KeyRange, LeaseInfo, Query, QueryKind, QueryResult, RangePage, RangeQuery,
 };
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::role::Delay;
@@ -130,23 +130,23 @@ impl<S: Storage> RangeQueries<S> {
             return send_result(client, query.id, rejection.into_result(state), state, effects);
         }
 
-        let mut result = match query.want {
-            QueryKind::Count if query.wants_value_limit() => QueryResult::Part(RangePage {
+        let mut result = match query.decode() {
+            Query::ValueLimit => QueryResult::Part(RangePage {
                 revision: state.machine.revision(),
                 count: state.machine.raised_value_bytes(),
                 found: Vec::new(),
                 next: None,
             }),
-            QueryKind::Rights => {
-                let mut rights = admission.visible_rights(client, query.keys.single(), state);
-                if query.wants_etcd_passwords()
+            Query::Rights { user, has_etcd_passwords } => {
+                let mut rights = admission.visible_rights(client, user, state);
+                if has_etcd_passwords
                     && state.machine.cluster_version() >= Some(synod_protocol::ClusterVersion::V5)
                 {
                     state.machine.authorizer().put_etcd_passwords_into(&mut rights);
                 }
                 QueryResult::Rights(rights.into())
             }
-            QueryKind::Gateways if *query == RangeQuery::roster_number(query.id) => {
+            Query::RosterNumber => {
                 let count = state.rosters.now.number;
                 QueryResult::Part(RangePage {
                     revision: Revision::ZERO,
@@ -155,20 +155,16 @@ impl<S: Storage> RangeQueries<S> {
                     next: None,
                 })
             }
-            QueryKind::Gateways => QueryResult::Part(self.gateways.register(client, &query.keys.first)),
-            // `Steps` asks for the results of a transaction that deleted a large range. `lib.rs`
-            // serves that if the query is linearizable. A stale query gets no results.
-            QueryKind::Steps => QueryResult::Elsewhere { oldest: state.machine.revision() },
-            QueryKind::Leases => list_leases(
-                &query.keys,
-                state.machine.leases(),
-                lease_expiry,
-                admission.is_restricted(client),
-            ),
-            QueryKind::Attached(lease) => {
+            Query::Gateways(card) => QueryResult::Part(self.gateways.register(client, card)),
+            // `lib.rs` serves these if the query is linearizable. A stale query gets no results.
+            Query::TxnResults => QueryResult::Elsewhere { oldest: state.machine.revision() },
+            Query::Leases(ids) => {
+                list_leases(ids, state.machine.leases(), lease_expiry, admission.is_restricted(client))
+            }
+            Query::Attached(lease) => {
                 list_lease_keys(query, lease, selection.map_or(Detail::Metadata, |it| it.detail), state)
             }
-            QueryKind::Records | QueryKind::Keys | QueryKind::Count => {
+            Query::Range(_) => {
                 let work_before = history.work_bytes();
                 let result = self.read_page(query, history, state, effects);
                 let history_bytes = history.work_bytes() - work_before;

@@ -1,7 +1,6 @@
 //! A8: the leader fills its window by deficit round robin over callers.
 
 use synod_protocol::LeaseId;
-use synod_protocol::command::count;
 use synod_protocol::command::{Call, Operation, SessionId, commands, count, encode_lease_ids, sign_batch};
 use synod_protocol::rights::Actor;
 use synod_protocol::transport::timeouts::RoundTrips;

@@ -5,8 +5,9 @@
 //! returns the key at which the next page starts. So a long list neither stalls the learner nor
 //! fills its memory or the client's.
 //!
-//! New variants in the message enums would break the public API, so some requests that aren't about
-//! keys are encoded as range queries too. Each of them has its own constructor on [`RangeQuery`].
+//! Some requests that aren't about keys are encoded as range queries too, so that they share their
+//! retries and quorum reads. Each has its own constructor, and [`RangeQuery::decode`] tells them
+//! apart. No other code needs to know how they are encoded.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,32 @@ impl QueryKind {
     }
 }
 
+/// What a [`RangeQuery`] asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Query<'a> {
+    /// The records, keys or number of keys in this range.
+    Range(&'a KeyRange),
+    /// The keys that are attached to this lease.
+    Attached(LeaseId),
+    /// See [`RangeQuery::raised_value_limit`].
+    ValueLimit,
+    /// The leases whose ids are in this range: see [`RangeQuery::leases`].
+    Leases(&'a KeyRange),
+    /// See [`RangeQuery::rights`].
+    Rights {
+        /// The only user that is asked for, if there is one.
+        user: Option<&'a [u8]>,
+        /// See [`RangeQuery::with_etcd_passwords`].
+        has_etcd_passwords: bool,
+    },
+    /// See [`RangeQuery::roster_number`].
+    RosterNumber,
+    /// The connected gateways, and the sender's own card: see [`RangeQuery::gateways`].
+    Gateways(&'a Bytes),
+    /// See [`RangeQuery::txn_results`].
+    TxnResults,
+}
+
 /// A request for one page of a key range. Constructors without an `id` parameter leave the id at 0,
 /// for the sender to fill in.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -72,6 +99,25 @@ impl RangeQuery {
         RangeQuery { id: 0, consistency, revision: None, keys: KeyRange::none(), limit: 0, want }
     }
 
+    /// What this query asks for.
+    #[inline]
+    pub fn decode(&self) -> Query<'_> {
+        match self.want {
+            QueryKind::Count if self.limit == RangeQuery::LIMIT_FOR_SIZES && self.keys.is_empty() => {
+                Query::ValueLimit
+            }
+            QueryKind::Records | QueryKind::Keys | QueryKind::Count => Query::Range(&self.keys),
+            QueryKind::Attached(lease) => Query::Attached(lease),
+            QueryKind::Leases => Query::Leases(&self.keys),
+            QueryKind::Rights => {
+                Query::Rights { user: self.keys.single(), has_etcd_passwords: self.limit == 1 }
+            }
+            QueryKind::Gateways if *self == RangeQuery::roster_number(self.id) => Query::RosterNumber,
+            QueryKind::Gateways => Query::Gateways(&self.keys.first),
+            QueryKind::Steps => Query::TxnResults,
+        }
+    }
+
     /// A read barrier: a linearizable count of an empty range. Its reply proves that the learner
     /// has applied every write that was acknowledged before the request.
     pub fn read_barrier(id: u64) -> RangeQuery {
@@ -85,17 +131,10 @@ impl RangeQuery {
 
     /// Asks for the limit on the size of a value, if an operator has raised it. The reply has the
     /// limit as the count of a [`RangePage`], or 0 if the limit was never raised. The query needs
-    /// no permissions. Releases before 0.1.4 treat it as a count of an empty range, and so reply 0.
+    /// no permissions.
     #[doc(hidden)]
     pub fn raised_value_limit() -> RangeQuery {
         RangeQuery { limit: RangeQuery::LIMIT_FOR_SIZES, ..RangeQuery::read_barrier(0) }
-    }
-
-    /// Whether this is a [`RangeQuery::raised_value_limit`].
-    #[doc(hidden)]
-    #[inline]
-    pub fn wants_value_limit(&self) -> bool {
-        self.want == QueryKind::Count && self.limit == RangeQuery::LIMIT_FOR_SIZES && self.keys.is_empty()
     }
 
     /// Lists the leases whose ids, as 8 big-endian bytes, are in the range `ids`.
@@ -109,8 +148,7 @@ impl RangeQuery {
         RangeQuery::without_keys(QueryKind::Rights, consistency)
     }
 
-    /// Like [`RangeQuery::rights`], but asks for only one user and no roles. A learner of release
-    /// 0.1.1 still replies with all users and roles.
+    /// Like [`RangeQuery::rights`], but asks for only one user and no roles.
     #[doc(hidden)]
     pub fn user(name: &str, consistency: Consistency) -> RangeQuery {
         let keys = KeyRange::one(Bytes::copy_from_slice(name.as_bytes()));
@@ -126,14 +164,8 @@ impl RangeQuery {
         RangeQuery { limit: 1, ..self }
     }
 
-    /// Whether this query for users and roles was made by [`RangeQuery::with_etcd_passwords`].
-    #[doc(hidden)]
-    pub fn wants_etcd_passwords(&self) -> bool {
-        self.limit == 1
-    }
-
     /// Changes the query so that it returns all keys of its range, with each value replaced by its
-    /// length as four little-endian bytes. Releases before 0.1.3 return empty values instead.
+    /// length as four little-endian bytes.
     #[doc(hidden)]
     #[must_use]
     pub fn with_sizes(self) -> RangeQuery {

@@ -1,6 +1,7 @@
 //! Writes above the limit of the cluster file, which is 1,000 bytes.
 
 use synod_protocol::command::Refusal;
+use synod_protocol::message::Query;
 use synod_protocol::message::{QueryReply, QueryResult, RangePage};
 
 use super::*;
@@ -20,7 +21,7 @@ fn answer(harness: &mut Harness, raised: u64) {
 }
 
 fn first_lookup(harness: &Harness) -> usize {
-    let is_lookup = |message: &Message| matches!(message, Message::Learner(ToLearner::Look(it)) if it.wants_value_limit());
+    let is_lookup = |message: &Message| matches!(message, Message::Learner(ToLearner::Look(it)) if it.decode() == Query::ValueLimit);
     harness.sent.iter().position(|(_, message)| is_lookup(message)).unwrap()
 }
 
