@@ -1,7 +1,7 @@
 //! The administrative methods of `Client`, which read or change the cluster's version, roster and
 //! limits.
 
-use synod_protocol::command::{AdminCommand, Operation, Refusal};
+use synod_protocol::command::{AdminCommand, Operation};
 use synod_protocol::message::RangeQuery;
 
 use crate::client::Client;
@@ -69,9 +69,6 @@ impl Client {
         match self.driver().query(RangeQuery::raised_value_limit()).await {
             Ok(Response::Part(page)) => Ok(configured.max(page.count)),
             Ok(_) => Err(Failure::Closed.into()),
-            // Newer releases answer this query even during a restore, so this refusal comes from an
-            // older release. Such a release can't raise the limit, so the configured limit applies.
-            Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => Ok(configured),
             Err(error) => Err(error),
         }
     }

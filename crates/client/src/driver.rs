@@ -293,8 +293,8 @@ impl Driver {
             Event::Up(..) if connection.cluster != self.cluster_id => {
                 self.on_down(node, DownReason::NoCluster, now)
             }
-            Event::Up(mut outbox, protocol) => {
-                connection.hints = Hints::new(protocol);
+            Event::Up(mut outbox) => {
+                connection.hints = Hints::default();
                 if self.is_gateway && matches!(node, NodeId::Learner(_)) {
                     outbox.push_control(&Control::SerializableReads);
                 }
@@ -490,11 +490,9 @@ impl Driver {
         self.slow_writes.find_ended(&self.session, now);
 
         let learner = self.session.attached_learner().and_then(|it| self.connections.get_mut(&it.into()));
-        let Some(Connection { outbox: Some(outbox), hints, .. }) = learner else { return };
+        let Some(Connection { outbox: Some(outbox), .. }) = learner else { return };
         for report in self.slow_writes.take_reports() {
-            if hints.is_supported() {
-                outbox.push_control(&Control::SlowWrite(report.into()));
-            }
+            outbox.push_control(&Control::SlowWrite(report.into()));
         }
     }
 

@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use futures::stream::BoxStream;
 use synod_protocol::message::{KeyRange, RangePage, WatchCursor, WatchEvent};
 use synod_protocol::selection::OldValues;
@@ -287,13 +286,7 @@ impl Watch {
         if self.cluster_generation != self.client.driver().cluster_generation() {
             return Err(Failure::OTHER_HISTORY.into());
         }
-        let Response::Changes(mut events, upto) = result?.value else { return Ok(Vec::new()) };
-        if self.old_values == OldValues::Omitted {
-            // Learners up to release 0.1.4 send them anyway.
-            for before in events.iter_mut().filter_map(|event| event.before.as_mut()) {
-                before.value = Bytes::new();
-            }
-        }
+        let Response::Changes(events, upto) = result?.value else { return Ok(Vec::new()) };
         self.returned = self.cursor.replace(upto).unwrap_or_default();
         Ok(events)
     }

@@ -400,7 +400,7 @@ where
                     *event
                 }
                 Input::Greeted(connection, from, greeting, other) => {
-                    self.slow_requests.on_greeted(now, connection, from, &greeting, other.protocol());
+                    self.slow_requests.on_greeted(now, connection, from, &greeting);
                     if let Some(introduction) = other.introduction() {
                         self.process.network.on_introduction(connection, introduction);
                         self.examiner.on_introduction(now, greeting.from(), introduction);
@@ -532,7 +532,7 @@ where
                 own
             });
             if let Some(peer) = opened.filter(|peer| !matches!(peer, NodeId::Client(_))) {
-                self.process.allow_quiescence(peer, self.transport.allows_quiescence(peer));
+                self.process.allow_quiescence(peer, true);
             }
         }
 

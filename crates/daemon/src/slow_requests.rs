@@ -35,8 +35,6 @@ const MAX_GETS: usize = 256;
 const MAX_QUERIES: usize = 32;
 /// A request without any message for this long counts as abandoned.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The first protocol version whose clients report their slow writes.
-const REPORTING_PROTOCOL: u32 = 19;
 /// The placeholder id for a history request, which has no id of its own.
 const HISTORY_ID: u64 = u64::MAX;
 
@@ -62,8 +60,6 @@ struct Client {
     /// The last slot for which the client has received a reply. When the client retries a write, it
     /// gets the old reply again, and this slot number keeps the write from being logged twice.
     replied: Slot,
-    /// Whether the client reports its own slow writes.
-    is_reporting: bool,
     /// The latest slow transactions that the client hasn't reported yet, each with the size of its
     /// results. A report doesn't include that size, so it is looked up here.
     unreported: VecDeque<(SlowWrite, u64)>,
@@ -97,16 +93,13 @@ impl SlowRequests {
         connection: ConnectionId,
         from: Option<SocketAddr>,
         greeting: &Greeting,
-        protocol: u32,
     ) {
         // A server's connections to itself have port 0, and aren't timed.
         if let Greeting::Hello(Hello { from: NodeId::Client(id), to: NodeId::Learner(_), .. }) = greeting
             && let Some(from) = from.filter(|from| from.port() != 0)
             && let Some(log) = SlowLog::get()
         {
-            let mut client = Client::new(log, now, connection, from.ip());
-            client.is_reporting = protocol >= REPORTING_PROTOCOL;
-            self.0.insert(*id, client.into());
+            self.0.insert(*id, Client::new(log, now, connection, from.ip()).into());
         }
     }
 
@@ -206,7 +199,6 @@ impl Client {
             queries: Vec::new(),
             result_bytes: BTreeMap::new(),
             replied: Slot::ZERO,
-            is_reporting: false,
             unreported: VecDeque::new(),
         }
     }
@@ -416,7 +408,7 @@ impl Client {
 
             let Some(write) = operation.and_then(SlowWrite::of) else { continue };
             let bytes = self.result_bytes.get(&reply.sequence).copied().unwrap_or(0);
-            if !self.is_reporting || duration < REPORTED_AFTER {
+            if duration < REPORTED_AFTER {
                 self.finish_write(&write, bytes, duration);
             } else if bytes > 0 {
                 self.unreported.truncate(MAX_QUERIES);

@@ -19,7 +19,6 @@ use synod_link::host;
 use synod_link::{Link, Outbox, PendingLink, with_timeout};
 use synod_process::{ConnectionId, HostCommand, HostEvent, RateLimitedCounter};
 use synod_protocol::message::Message;
-use synod_protocol::transport::QUIESCENCE_PROTOCOL;
 use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::wire::Payload;
 use synod_protocol::{ClientId, Cluster, ClusterVersion, Control, Introduction, NodeId};
@@ -109,12 +108,6 @@ impl<M: Payload + Send + 'static> Transport<M> {
 
     pub(crate) fn dropped(&self) -> &RateLimitedCounter {
         &self.dropped
-    }
-
-    /// Whether `peer` is connected, and its release supports quiescence, which is the lower rate of
-    /// routine messages in an idle cluster.
-    pub(crate) fn allows_quiescence(&self, peer: NodeId) -> bool {
-        self.open.get(&peer).is_some_and(|socket| socket.protocol >= QUIESCENCE_PROTOCOL)
     }
 
     /// Stores a connection on which a greeting has arrived, and returns the event for the process.

@@ -114,7 +114,7 @@ impl CallContext {
         let poller = self.membership.poller();
         poller.refresh().await;
         let cluster = poller.cluster().await?;
-        let has_end = self.logins.policy() == TokenPolicy::Fixed && poller.reads_token_ends(cluster);
+        let has_end = self.logins.policy() == TokenPolicy::Fixed;
         let fixed_ttl_s = has_end.then(|| self.membership.settings().auth_token_ttl);
         let token = token::issue(&name, &rights, cluster, &poller.key_ring().keys()[0], fixed_ttl_s)
             .ok_or_else(auth_failed)?;

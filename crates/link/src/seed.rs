@@ -116,9 +116,7 @@ pub async fn with_lineage(file: Cluster, other: Profile, timeout: Duration) -> P
     let ask = |learner: LearnerId| async move {
         let hello = Hello::new(ClientId(host::random()), learner, cluster);
         let mut link = exchange_hellos(cluster, &hello, timeout).await.ok()?;
-        // Skip a learner of another cluster. Also skip one that sends no introduction (a
-        // description of its cluster): it runs an old release, which may not understand
-        // `AskFreshness`.
+        // Skip a learner of another cluster.
         if link.reader.introduction()?.cluster != Some(id) {
             return None;
         }
@@ -159,17 +157,8 @@ async fn with_settings(
     to: NodeId,
     timeout: Duration,
 ) -> Result<Cluster, LinkError> {
-    let hello = Hello::new(from, to, &cluster);
-    let mut link =
-        match exchange_hellos(&cluster, &Hello { limits: UNKNOWN_LIMITS, ..hello.clone() }, timeout).await {
-            // An earlier release refuses `UNKNOWN_LIMITS`, and can't send its settings. So try
-            // again with the default limits. If the member accepts them, the cluster uses the
-            // defaults.
-            Err(LinkError::Refused(HandshakeRefusal::Limits { .. })) => {
-                return exchange_hellos(&cluster, &hello, timeout).await.map(|_| cluster);
-            }
-            dialed => dialed?,
-        };
+    let hello = Hello { limits: UNKNOWN_LIMITS, ..Hello::new(from, to, &cluster) };
+    let mut link = exchange_hellos(&cluster, &hello, timeout).await?;
 
     match link.profile() {
         Some(theirs) if theirs.id == own.id => {}

@@ -346,8 +346,7 @@ async fn form_on_disks(
 }
 
 /// Sets the initial cluster version of the prepared acceptors to `wanted`, or to a lower version if
-/// some acceptor doesn't support `wanted`. Sets no version at all if any acceptor runs a release
-/// that has no cluster versions.
+/// some acceptor doesn't support `wanted`.
 async fn set_version(
     cluster: &ScopedCluster,
     wanted: ClusterVersion,
@@ -361,16 +360,12 @@ async fn set_version(
     let mut all = Vec::new();
     for (id, answer) in poller.once(ask).await {
         match answer {
-            Ok((Some(versions), connection)) => {
+            Ok((versions, connection)) => {
                 if versions.supported < version {
                     report(id, OLDER);
                     version = versions.supported;
                 }
                 all.push((id, connection));
-            }
-            Ok((None, _)) => {
-                report(id, OLDER);
-                return Ok(());
             }
             Err(error) => return collect_states(vec![(id, Err(error))], report).map(drop),
         }

@@ -10,8 +10,6 @@ use tracing::warn;
 use crate::rpc::{Connection, RpcError};
 use crate::scoped_cluster::ScopedCluster;
 
-/// The first protocol version with [`Control::Defragment`].
-const DEFRAGMENT_PROTOCOL: u32 = 18;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a learner may take to reply, and how long it may take to apply the slot that
 /// `defragment` was given.
@@ -92,10 +90,6 @@ enum Outcome {
 }
 
 async fn follow(mut connection: Connection, slot: Slot) -> Result<Outcome, RpcError> {
-    if connection.protocol() < DEFRAGMENT_PROTOCOL {
-        return Ok(Outcome::Done);
-    }
-
     let began = Instant::now();
     let mut attempt = Attempt::default();
     loop {

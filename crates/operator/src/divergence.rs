@@ -148,10 +148,9 @@ async fn query_all(
     replies.into_iter().map(|(id, reply)| (id, require_report(reply))).collect()
 }
 
-/// Sends `request`, and returns the learner's report. Returns `None` if the learner's release is
-/// too old for the request.
+/// Sends `request`, and returns the learner's report. Returns `None` if the process is no learner.
 async fn query(mut connection: Connection, request: &Control) -> Result<Option<Learner>, RpcError> {
-    let (Status::Learner(status), true) = (connection.status().await?, connection.has_control()) else {
+    let Status::Learner(status) = connection.status().await? else {
         return Ok(None);
     };
     let answers = |answer| if let Control::Divergence(peers) = answer { Some(peers) } else { None };
@@ -159,9 +158,7 @@ async fn query(mut connection: Connection, request: &Control) -> Result<Option<L
 }
 
 fn require_report(reply: Result<Option<Learner>, RpcError>) -> Result<Learner, String> {
-    reply
-        .map_err(|error| error.to_string())?
-        .ok_or_else(|| "it runs an older release that doesn't support this request".into())
+    reply.map_err(|error| error.to_string())?.ok_or_else(|| "it isn't a learner".into())
 }
 
 /// The request for one page of key digests.

@@ -32,12 +32,6 @@ pub enum MoveError {
         "the cluster has had no leader for {0:?}\nhint: run `synod status` to see which processes are down"
     )]
     NoLeader(Duration),
-    /// The leader's release doesn't support handovers.
-    #[error(
-        "the leader {0} runs a release that cannot transfer leadership; nothing was changed\n\
-         hint: stop {0}, so that another proposer is elected"
-    )]
-    OlderRelease(ProposerId),
     /// The leader hasn't handed over, for this reason.
     #[error("{0} is still the leader: {1}\nhint: run `synod status` to check the proposers")]
     Kept(ProposerId, &'static str),
@@ -105,8 +99,6 @@ pub async fn move_leader(
                 return Ok((before, leader));
             } else if cluster.proposers.len() == 1 {
                 return Err(MoveError::Alone(leader));
-            } else if !connection.has_control() {
-                return Err(MoveError::OlderRelease(leader));
             } else if is_last_poll && matches!(failure, MoveError::Kept(..)) {
                 return Err(failure);
             }

@@ -86,7 +86,7 @@ async fn ask_slot_time(cluster: &ScopedCluster, slot: Slot) -> Option<u64> {
     for &learner in cluster.learners.keys().chain(cluster.observers.keys()) {
         replies.push(async move {
             let connection = cluster.connect(learner.into(), SLOT_TIME_TIMEOUT).await;
-            let mut connection = connection.ok().filter(Connection::has_control)?;
+            let mut connection = connection.ok()?;
             let extract = |reply| if let Control::SlotTime(time_us) = reply { Some(time_us) } else { None };
             connection.control(&Control::AskSlotTime(slot), extract).await.ok()?
         });

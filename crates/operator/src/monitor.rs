@@ -175,7 +175,10 @@ impl PollHandler for Shared {
             Status::Proposer(_) | Status::Learner(_) => Some((reply.life, reply.counts)),
         };
         let report = connection.health().await?;
-        self.record(node, Ok(Sample { status, namesake: connection.namesake(), counts, report, free_bytes }));
+        self.record(
+            node,
+            Ok(Sample { status, namesake: connection.namesake(), counts, report: Some(report), free_bytes }),
+        );
         Ok(())
     }
 

@@ -139,10 +139,10 @@ fn merged_edits(reports: &BTreeMap<NodeId, HealthReport>) -> PlacementEdits {
 async fn exchange(cluster: &ScopedCluster, edits: &PlacementEdits) -> BTreeMap<NodeId, HealthReport> {
     let ask = |(node, _)| async move {
         let mut connection = cluster.connect(node, STATUS_TIMEOUT).await.ok()?;
-        if connection.has_control() && !edits.is_empty() {
+        if !edits.is_empty() {
             connection.push_control(&Control::Placement(edits.clone()));
         }
-        Some((node, connection.health().await.ok()??))
+        Some((node, connection.health().await.ok()?))
     };
     let replies: FuturesUnordered<_> = cluster.nodes().map(ask).collect();
     collect_reports(replies, quorum(cluster)).await

@@ -28,10 +28,6 @@ use crate::scoped_cluster::ScopedCluster;
 /// Timeout of a status request, for connecting and then for each reply. It allows for several round
 /// trips between continents.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-/// The first version of the protocol that has control messages.
-const CONTROL_PROTOCOL: u32 = 15;
-/// The first version of the protocol in which a process's trace includes control messages.
-const CONTROL_TRACE_PROTOCOL: u32 = 16;
 
 /// Why a request got no reply.
 #[derive(Debug, thiserror::Error)]
@@ -185,16 +181,9 @@ impl Connection {
         self.link.reader.protocol()
     }
 
-    /// Whether the process's release supports control messages. Such a release also supports
-    /// cluster version 3.
-    pub(crate) fn has_control(&self) -> bool {
-        self.protocol() >= CONTROL_PROTOCOL
-    }
-
-    /// Requests the process's release and cluster version. Returns `None` if its release is too old
-    /// to report them.
+    /// Requests the process's release and cluster version.
     #[doc(hidden)]
-    pub async fn versions(&mut self) -> Result<Option<VersionReport>, RpcError> {
+    pub async fn versions(&mut self) -> Result<VersionReport, RpcError> {
         Ok(self.versions_and_stall().await?.0)
     }
 
@@ -202,10 +191,7 @@ impl Connection {
     /// why it applies no slots.
     pub(crate) async fn versions_and_stall(
         &mut self,
-    ) -> Result<(Option<VersionReport>, Option<StallReport>), RpcError> {
-        if !self.has_control() {
-            return Ok((None, None));
-        }
+    ) -> Result<(VersionReport, Option<StallReport>), RpcError> {
         let mut stall = None;
         let report = self.control(&Control::AskVersions, |reply| {
             if let Control::Stall(report) = &reply {
@@ -213,22 +199,19 @@ impl Connection {
             }
             if let Control::Versions(report) = reply { Some(report) } else { None }
         });
-        Ok((Some(report.await?), stall))
+        Ok((report.await?, stall))
     }
 
     /// Requests the process's health report, which also has the sites and priorities that the
-    /// process knows. Returns `None` if its release is too old to send one.
-    pub async fn health(&mut self) -> Result<Option<HealthReport>, RpcError> {
-        if !self.has_control() {
-            return Ok(None);
-        }
+    /// process knows.
+    pub async fn health(&mut self) -> Result<HealthReport, RpcError> {
         let extract = |reply| if let Control::Health(report) = reply { Some(*report) } else { None };
-        self.control(&Control::AskHealth, extract).await.map(Some)
+        self.control(&Control::AskHealth, extract).await
     }
 
     /// Describes a corruption in the process's files that isn't repaired yet, if there is one.
     pub(crate) async fn corruption(&mut self) -> Result<Option<String>, RpcError> {
-        Ok(self.health().await?.and_then(|health| health.scrub?.unrepaired.into_iter().next()))
+        Ok(self.health().await?.scrub.and_then(|scrub| scrub.unrepaired.into_iter().next()))
     }
 
     /// Changes how long later requests wait for their replies.
@@ -247,33 +230,22 @@ impl Connection {
         self.status().await.map(drop)
     }
 
-    /// Requests the control messages of the process's trace. Returns `None` if its release is too
-    /// old to record them.
-    pub(crate) async fn control_trace(
-        &mut self,
-    ) -> Result<Option<Vec<synod_protocol::ControlEvent>>, RpcError> {
-        if self.protocol() < CONTROL_TRACE_PROTOCOL {
-            return Ok(None);
-        }
+    /// Requests the control messages of the process's trace.
+    pub(crate) async fn control_trace(&mut self) -> Result<Vec<synod_protocol::ControlEvent>, RpcError> {
         let extract = |reply| if let Control::ControlTrace(events) = reply { Some(events) } else { None };
-        self.control(&Control::AskControlTrace, extract).await.map(Some)
+        self.control(&Control::AskControlTrace, extract).await
     }
 
-    /// Asks a learner how recent its state is. Returns `None` if its release is too old to report
-    /// that.
-    pub async fn freshness(&mut self) -> Result<Option<Freshness>, RpcError> {
-        if !self.has_control() {
-            return Ok(None);
-        }
+    /// Asks a learner how recent its state is.
+    pub async fn freshness(&mut self) -> Result<Freshness, RpcError> {
         let extract = |reply| if let Control::Freshness(freshness) = reply { Some(freshness) } else { None };
-        self.control(&Control::AskFreshness, extract).await.map(Some)
+        self.control(&Control::AskFreshness, extract).await
     }
 
     /// Requests a chunk of an acceptor's votes above the slot `after`. The request changes nothing.
-    /// Returns `None` if the acceptor doesn't belong to a cluster yet, or if its release is too old
-    /// for this request.
+    /// Returns `None` if the acceptor doesn't belong to a cluster yet.
     pub async fn votes(&mut self, after: Slot) -> Result<Option<Promise>, RpcError> {
-        if !self.has_control() || self.cluster().is_none() {
+        if self.cluster().is_none() {
             return Ok(None);
         }
         self.push_control(&Control::AskVotes(after));
@@ -312,8 +284,7 @@ impl Connection {
             self.link.outbox.push(&Message::Learner(ToLearner::Look(query)));
         }
 
-        // A learner of an older release ignores the request for the cards, so wait only for the
-        // status.
+        // Only a learner sends cards, so wait for the status.
         let message = Message::ask_status(node, 0);
         let status = self.call(&message, |reply| match reply {
             ToClient::Status { status, .. } => Some(status),

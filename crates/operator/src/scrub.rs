@@ -15,8 +15,6 @@ use crate::membership;
 use crate::rpc::Connection;
 use crate::scoped_cluster::ScopedCluster;
 
-/// The first protocol version with [`Control::Scrub`].
-const SCRUB_PROTOCOL: u32 = 19;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -174,9 +172,6 @@ async fn follow(cluster: &ScopedCluster, node: NodeId, progress: &impl Fn(&str))
 
 async fn ask(cluster: &ScopedCluster, node: NodeId, request: &Control) -> Result<ScrubReport, String> {
     let call = |mut connection: Connection| async move {
-        if connection.protocol() < SCRUB_PROTOCOL {
-            return Ok(Err("its release can't scrub; upgrade it"));
-        }
         let extract = |reply| if let Control::Health(report) = reply { Some(report.scrub) } else { None };
         Ok(connection.control(request, extract).await?.ok_or("it has no data directory"))
     };

@@ -182,7 +182,7 @@ impl Source {
     pub(crate) async fn freshness(&self, min_slot: Slot) -> Option<Freshness> {
         let ask = |learner: &LearnerId| {
             let learner = NodeId::from(*learner);
-            async move { self.cluster.connect(learner, STATUS_TIMEOUT).await.ok()?.freshness().await.ok()? }
+            async move { self.cluster.connect(learner, STATUS_TIMEOUT).await.ok()?.freshness().await.ok() }
         };
         let mut replies: FuturesUnordered<_> = self.statuses.keys().map(ask).collect();
         while let Some(reply) = replies.next().await {

@@ -321,7 +321,7 @@ async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
 
     // A process that has answered so far is up, even if these requests time out.
     let _ = connection.events(synod_link::RESTART_TEST).await;
-    let report = connection.health().await.ok().flatten();
+    let report = connection.health().await.ok();
     Ok(Answer {
         status,
         health: counters.into(),

@@ -141,10 +141,8 @@ async fn wait_until_durable(
 ) -> Result<(), UpgradeError> {
     let deadline = Instant::now() + timeout;
     let is_durable = |mut connection: Connection| async move {
-        Ok(connection
-            .versions()
-            .await?
-            .is_some_and(|report| report.known >= Some(version) && report.is_durable))
+        let report = connection.versions().await?;
+        Ok(report.known >= Some(version) && report.is_durable)
     };
     let poller = cluster.poller(members, STATUS_TIMEOUT);
     poller.until_each(POLL_INTERVAL, deadline, is_durable).await.map_err(|pending| {

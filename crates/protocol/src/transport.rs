@@ -36,7 +36,3 @@ pub const PROGRESS_INTERVAL: Duration = Duration::from_millis(15);
 /// A transfer counts as under way for this long after its last progress. This is longer than TCP
 /// takes to recover from a lost packet.
 pub const LINGER: Duration = Duration::from_secs(1);
-
-/// The first version of the wire protocol whose daemons take part in quiescence.
-#[doc(hidden)]
-pub const QUIESCENCE_PROTOCOL: u32 = 19;

@@ -53,15 +53,10 @@ impl ClusterVersion {
     }
 
     /// The oldest version of the wire protocol that `peer` may speak in a cluster of this version.
-    /// Clients apply no commands, so clients of every release may connect.
+    /// Clients apply no commands, so every supported client may connect.
     pub fn min_protocol(self, peer: NodeId) -> u32 {
         match (self.0, peer) {
-            (_, NodeId::Client(_)) | (..=1, _) | (2, NodeId::Acceptor(_)) => 13,
-            (2, NodeId::Proposer(_) | NodeId::Learner(_)) => 14,
-            (3, _) => 15,
-            (4, _) => 16,
-            (5, _) => 17,
-            (6, _) => 18,
+            (_, NodeId::Client(_)) | (..=6, _) => 19,
             (7.., _) => 20,
         }
     }
@@ -76,29 +71,19 @@ impl ClusterVersion {
                 "large transactions",
                 "restoring leases",
             ],
-            3 => &[
-                "replicated cluster version",
-                "refusal of older releases",
-                "enabling authentication invalidates old tokens",
-            ],
+            3 => &["replicated cluster version", "enabling authentication invalidates old tokens"],
             4 => &[
-                "refusal of release 0.1.1",
                 "replicated compaction revision",
                 "lineage of restores and recoveries",
                 "roles that share an address",
                 "etcd's member commands",
             ],
             5 => &[
-                "refusal of release 0.1.2",
                 "keeping a lease that has other users' keys",
                 "an authenticated peer port in etcd mode",
                 "etcd-compatible password hashes in every snapshot",
             ],
-            6 => &[
-                "refusal of release 0.1.3",
-                "session ids that a reverted cluster doesn't repeat",
-                "raising the value size limit",
-            ],
+            6 => &["session ids that a reverted cluster doesn't repeat", "raising the value size limit"],
             7 => &[
                 "refusal of release 0.1.6",
                 "a removed user's certificates stay invalid",
@@ -190,13 +175,7 @@ mod tests {
     #[test]
     fn s7_a_version_admits_the_daemons_of_its_first_release_and_no_older_ones() {
         let daemons: [NodeId; 3] = [AcceptorId(1).into(), ProposerId(1).into(), LearnerId(1).into()];
-        let first_protocols = [
-            (ClusterVersion::V3, 15),
-            (ClusterVersion::V4, 16),
-            (ClusterVersion::V5, 17),
-            (ClusterVersion::V6, 18),
-            (ClusterVersion::V7, 20),
-        ];
+        let first_protocols = [(ClusterVersion::V6, 19), (ClusterVersion::V7, 20)];
         for (version, protocol) in first_protocols {
             assert_eq!(daemons.map(|daemon| version.min_protocol(daemon)), [protocol; 3], "{version}");
             assert_eq!(version.min_protocol(ClientId(1).into()), SUPPORTED_VERSIONS.oldest);

@@ -64,7 +64,8 @@ pub enum WireError {
     /// The peer's release is too old.
     #[error(
         "the other side's release is too old: it supports protocol versions up to {newest}, but this \
-         process needs at least version {}; upgrade the other side",
+         process needs at least version {}; upgrade the other side to release 0.1.6 or later, or rebuild \
+         it if it is an application",
         SUPPORTED_VERSIONS.oldest
     )]
     Older {

@@ -141,8 +141,8 @@ pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
     let ask = |mut connection: Connection| async move {
         let status = connection.status().await?;
         let freshness =
-            if matches!(status, Status::Learner(_)) { connection.freshness().await? } else { None };
-        let placement = connection.health().await?.map(|report| report.edits).unwrap_or_default();
+            if matches!(status, Status::Learner(_)) { Some(connection.freshness().await?) } else { None };
+        let placement = connection.health().await?.edits;
         Ok((freshness.and_then(|it| it.cluster).or(connection.cluster()), status, freshness, placement))
     };
 

@@ -20,7 +20,7 @@ use crate::gateway::program::Gateway;
 const L1: LearnerId = LearnerId(1);
 const L2: LearnerId = LearnerId(2);
 /// The newest protocol version of each release.
-const PROTOCOLS: [u32; 8] = [13, 14, 15, 16, 17, 18, 19, 20];
+const PROTOCOLS: [u32; 3] = [18, 19, 20];
 
 /// The exit code of `synod`, and all that it prints.
 fn synod(daemons: &Daemons, arguments: &[&str]) -> (Option<i32>, String) {
@@ -47,14 +47,18 @@ fn serves(daemons: &Daemons, from: NodeId, to: NodeId, protocol: u32) -> bool {
     u32::from_le_bytes(reply[16..].try_into().unwrap()) <= protocol
 }
 
-/// Checks the oldest protocol that each daemon serves to an observer, and that it serves all
-/// clients.
+/// Checks the oldest protocol that each daemon serves to an observer, and that it serves the
+/// clients of the last release.
 fn expect_min_protocol(daemons: &Daemons, min: u32) {
     for node in daemons.nodes() {
         let served = PROTOCOLS
             .map(|protocol| serves(daemons, LearnerId(100 + protocol as u16).into(), node, protocol));
         assert_eq!(served, PROTOCOLS.map(|protocol| protocol >= min), "{node}");
-        assert!(serves(daemons, ClientId(rand::random()).into(), node, 13), "{node} refuses an older client");
+        assert!(serves(daemons, ClientId(rand::random()).into(), node, 19), "{node} refuses an older client");
+        assert!(
+            !serves(daemons, ClientId(rand::random()).into(), node, 18),
+            "{node} serves a client of 0.1.4"
+        );
     }
 }
 
@@ -95,7 +99,7 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     let confirm = AdminCommand::ConfirmVersion(ClusterVersion::NEWEST);
     assert_eq!(client.administer(&confirm).await, Err(CallError::Failed(Failure::Refused(Refusal::Unsound))));
     assert_eq!(new_formats(&daemons), [false; 3]);
-    expect_min_protocol(&daemons, 14);
+    expect_min_protocol(&daemons, 19);
 
     daemons.kill(AcceptorId(3));
     expect(
@@ -130,25 +134,25 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
 
 #[tokio::test]
 async fn s7_a_cluster_at_version_3_admits_its_release_until_it_is_upgraded() {
-    admits_its_release_until_it_is_upgraded(3, 15).await;
+    admits_its_release_until_it_is_upgraded(3).await;
 }
 
 #[tokio::test]
 async fn s7_a_cluster_at_version_4_admits_its_release_until_it_is_upgraded() {
-    admits_its_release_until_it_is_upgraded(4, 16).await;
+    admits_its_release_until_it_is_upgraded(4).await;
 }
 
 #[tokio::test]
 async fn s7_a_cluster_at_version_5_admits_its_release_until_it_is_upgraded() {
-    admits_its_release_until_it_is_upgraded(5, 17).await;
+    admits_its_release_until_it_is_upgraded(5).await;
 }
 
 #[tokio::test]
 async fn s7_a_cluster_at_version_6_admits_its_release_until_it_is_upgraded() {
-    admits_its_release_until_it_is_upgraded(6, 18).await;
+    admits_its_release_until_it_is_upgraded(6).await;
 }
 
-async fn admits_its_release_until_it_is_upgraded(version: u32, protocol: u32) {
+async fn admits_its_release_until_it_is_upgraded(version: u32) {
     let settings = format!("[settings]\ninitial_cluster_version = {version}");
     let mut daemons = Daemons::prepare("upgrade-from", (1, 1, 2), &settings);
     daemons.start_with(L2, &["--engine", "disk"]);
@@ -156,7 +160,7 @@ async fn admits_its_release_until_it_is_upgraded(version: u32, protocol: u32) {
     expect(&daemons, &["admin", "form"], 0, &[]);
     expect(&daemons, &["put", "key", "before"], 0, &[]);
     restart_all(&mut daemons, true).await;
-    expect_min_protocol(&daemons, protocol);
+    expect_min_protocol(&daemons, 19);
     expect(
         &daemons,
         &["status"],

@@ -39,7 +39,7 @@ async fn write(daemons: &Daemons) -> Client {
 async fn wait_for_extent(daemons: &Daemons, id: LearnerId, holds: impl Fn(HistoryExtent) -> bool) {
     let extent = async |daemons: &Daemons| {
         let mut connection = ScopedCluster::of(&daemons.cluster).connect(id.into(), DEADLINE).await.ok()?;
-        connection.freshness().await.ok()??.history.filter(|extent| holds(*extent))
+        connection.freshness().await.ok()?.history.filter(|extent| holds(*extent))
     };
     daemons.wait_for("the backfill", extent).await;
 }

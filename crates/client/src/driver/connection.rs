@@ -29,9 +29,8 @@ pub(super) enum Event {
     /// The peer belongs to this cluster. This event precedes `Up`, unless the peer runs an older
     /// release.
     Cluster(ClusterId),
-    /// The connection is established. The number is the newest protocol version that the peer
-    /// supports.
-    Up(Outbox, u32),
+    /// The connection is established.
+    Up(Outbox),
     Message(ToClient),
     KeepaliveReply,
     /// A large frame from the peer is arriving slowly, but its bytes keep coming.
@@ -119,8 +118,7 @@ pub(super) async fn connect(
             if let Some(id) = peer_cluster {
                 let _gone = events.send((node, connection_id, Event::Cluster(id))).await;
             }
-            let _gone =
-                events.send((node, connection_id, Event::Up(link.outbox, link.reader.protocol()))).await;
+            let _gone = events.send((node, connection_id, Event::Up(link.outbox))).await;
 
             // Dropping the set aborts the spawned task when this connection's task ends.
             let mut identity_task = JoinSet::new();

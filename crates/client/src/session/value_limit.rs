@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use synod_protocol::cluster::Limits;
+use synod_protocol::message::RangePage;
 use synod_protocol::message::{QueryReply, QueryResult};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,14 +58,7 @@ impl KnownLimits {
 
     /// If this reply ends a lookup, returns the write that has waited for it.
     pub(super) fn on_reply(&mut self, reply: &QueryReply) -> Option<u64> {
-        let raised_value_bytes = match &reply.sight {
-            QueryResult::Part(page) => page.count,
-            // A lookup is refused only by a learner of an older release, while its cluster is
-            // loading. Those releases can't raise the limit, so the configured limit applies.
-            QueryResult::Refused(_) => 0,
-            _ => return None,
-        };
-
+        let QueryResult::Part(RangePage { count: raised_value_bytes, .. }) = reply.sight else { return None };
         let write = self.lookups.remove(&reply.id)?;
         self.raised_value_bytes = raised_value_bytes;
         Some(write)

@@ -211,11 +211,10 @@ impl Authenticator {
         let check = |view: &AuthView, keys: &[SigningKey]| {
             let token =
                 Token::parse(text, &view.rights).filter(|_| view.rights.login || !is_restricted_by_cert)?;
-            // Releases without signing keys issue unsigned tokens. Accept those while a gateway of
-            // such a release is running, because its clients may connect to any gateway. The older
-            // gateway would accept the tokens anyway.
-            let is_signed = token.is_signed(view.cluster, keys);
-            let is_valid = is_signed.unwrap_or_else(|| poller.accepts_unsigned(token.lifetime.issued));
+            if !token.is_signed(view.cluster, keys) {
+                return None;
+            }
+
             let Token { user, since, lifetime, .. } = token;
             let actor = if is_restricted_by_cert {
                 Actor::User(user)
@@ -223,14 +222,12 @@ impl Authenticator {
                 Actor::Login { user, since: Some(since) }
             };
 
-            if is_signed == Some(true) {
-                let mut verified = lock(&view.verified);
-                if verified.len() == MAX_VERIFIED {
-                    verified.clear();
-                }
-                verified.insert(text.into(), (actor.clone(), lifetime));
+            let mut verified = lock(&view.verified);
+            if verified.len() == MAX_VERIFIED {
+                verified.clear();
             }
-            is_valid.then_some((actor, lifetime))
+            verified.insert(text.into(), (actor.clone(), lifetime));
+            Some((actor, lifetime))
         };
 
         let cached = if is_restricted_by_cert { None } else { lock(&self.view).clone() };

@@ -14,12 +14,8 @@
 //! which is a secret that the cluster stores with its users. A token is therefore invalid in any
 //! other cluster and for any other password, even if `SINCE` happens to match.
 //!
-//! The MAC covers all the text before it, and uses the seal as its key. Gateways of older releases
-//! have no signing keys. They check only the MAC, and issue tokens without a signature.
-//!
-//! A token with a fixed expiry time has `ISSUED-END` in place of `ISSUED`. Release 0.1.3 can't
-//! parse that form, so gateways issue it only once the cluster has been upgraded to cluster version
-//! 6.
+//! The MAC covers all the text before it, and uses the seal as its key. A token with a fixed expiry
+//! time has `ISSUED-END` in place of `ISSUED`.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -57,7 +53,7 @@ pub(super) struct Token<'a> {
     pub(super) lifetime: Lifetime,
     /// The `USER.SINCE.ISSUED` part of the token.
     claims: &'a str,
-    signature: Option<Vec<u8>>,
+    signature: Vec<u8>,
     /// The seal and the password hash.
     secrets: [&'a Secret; 2],
 }
@@ -92,10 +88,8 @@ impl<'a> Token<'a> {
         let ((text, mac), seal) = (token.rsplit_once('.')?, rights.seal.as_ref()?);
         hmac(seal.0.as_bytes()).chain_update(text).verify_slice(&from_hex(mac)?).ok()?;
 
-        let (claims, signature) = match text.match_indices('.').nth(2) {
-            Some((at, _)) => (&text[..at], Some(from_hex(&text[at + 1..])?)),
-            None => (text, None),
-        };
+        let (claims, signature) = text.rsplit_once('.')?;
+        let signature = from_hex(signature)?;
 
         let user = Token::claimed_user(claims)?;
         let mut parts = claims.split('.').skip(1);
@@ -104,13 +98,11 @@ impl<'a> Token<'a> {
         Some(Token { user, since, lifetime, claims, signature, secrets: [seal, password] })
     }
 
-    /// Whether one of `keys` signed the token for this cluster. Returns `None` if the token has no
-    /// signature.
-    pub(super) fn is_signed(&self, cluster: ClusterId, keys: &[SigningKey]) -> Option<bool> {
-        let presented = self.signature.as_ref()?;
-        let is_signer =
-            |key| signature(self.claims, self.secrets, cluster, key).verify_slice(presented).is_ok();
-        Some(keys.iter().any(is_signer))
+    /// Whether one of `keys` signed the token for this cluster.
+    pub(super) fn is_signed(&self, cluster: ClusterId, keys: &[SigningKey]) -> bool {
+        keys.iter().any(|key| {
+            signature(self.claims, self.secrets, cluster, key).verify_slice(&self.signature).is_ok()
+        })
     }
 }
 
@@ -159,8 +151,7 @@ mod tests {
     }
 
     fn is_valid(token: &str, rights: &Rights, cluster: u128, key: u8) -> bool {
-        Token::parse(token, rights).and_then(|token| token.is_signed(ClusterId(cluster), &[[key; 32]]))
-            == Some(true)
+        Token::parse(token, rights).is_some_and(|token| token.is_signed(ClusterId(cluster), &[[key; 32]]))
     }
 
     #[test]
@@ -182,7 +173,7 @@ mod tests {
     fn a7_a_token_is_bound_to_cluster_key_seal_and_password() {
         let own = rights("seal", "hash", 7);
         let token = issue(USER, &own, ClusterId(1), &[1; 32], None).unwrap();
-        assert!(token.split('.').nth(2).unwrap().parse::<u64>().is_ok(), "0.1.3 can't read it");
+        assert!(token.split('.').nth(2).unwrap().parse::<u64>().is_ok(), "it has a fixed expiry time");
         assert!(!is_valid(&token, &own, 2, 1), "A7: it is valid in another cluster");
         assert!(!is_valid(&token, &own, 1, 2), "A7: it is valid without the key");
         for other in [rights("other", "hash", 7), rights("seal", "other", 7), rights("seal", "hash", 8)] {

@@ -37,7 +37,7 @@ pub(super) async fn imported(client: &Client) -> Option<Lineage> {
         cluster.connect(learner.into(), 3 * PAUSE).await?.freshness().await
     };
     let replies = join_all(cluster.learners.keys().copied().map(ask)).await;
-    replies.into_iter().flatten().flatten().max_by_key(|it| it.applied)?.lineage.filter(|it| it.is_import)
+    replies.into_iter().flatten().max_by_key(|it| it.applied)?.lineage.filter(|it| it.is_import)
 }
 
 /// Waits until Synod responds to an empty transaction.

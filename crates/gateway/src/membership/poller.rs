@@ -41,7 +41,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::convert::database_bytes;
 use crate::error::EtcdError;
 use crate::membership::high_water::HighWaterMark;
-use crate::membership::signing_keys::{KeyRing, SigningKey, is_keyless, lasting_keys};
+use crate::membership::signing_keys::{KeyRing, SigningKey, lasting_keys};
 use crate::util::{lock, unix_seconds};
 
 /// The interval between two polls of a process.
@@ -127,30 +127,18 @@ struct LearnerReports {
     /// The cluster's ID, once the cluster is *settled*: it has reached the serving stage, so its
     /// lineage is final.
     settled: Option<ClusterId>,
-    /// The cluster's ID, once its cluster version is known to be at least 6.
-    upgraded: Option<ClusterId>,
     lineage: Option<Lineage>,
-    /// The last time, in Unix seconds, at which no keyless gateway (a gateway too old to sign its
-    /// tokens) was known, backdated by `POLL_TIMEOUT`.
-    all_signed_at: u64,
 }
 
 impl LearnerReports {
-    fn has_keyless_gateway(&self) -> bool {
-        self.cards.keys().any(|card| is_keyless(card))
-    }
-
     fn lasting_keys(&self) -> BTreeSet<SigningKey> {
         self.cards.keys().flat_map(|card| lasting_keys(card)).collect()
     }
 
     /// Merges the cards that a learner has reported, and drops expired cards. Returns whether some
-    /// tokens have become invalid, which happens in two cases:
-    ///
-    /// - A *lasting* signing key (one derived from a key file) is on no card any more.
-    /// - The last *keyless* gateway is gone. Such a gateway is too old to sign its tokens.
+    /// tokens have become invalid, because a *lasting* signing key (one derived from a key file) is
+    /// on no card any more.
     fn merge_cards(&mut self, learner: NodeId, cards: Vec<Bytes>) -> bool {
-        let had_keyless = self.has_keyless_gateway();
         let now = Instant::now();
         if self.clusters.is_empty() {
             // No learner was connected, so no card could arrive. Restart the cards' expiry timers,
@@ -162,15 +150,7 @@ impl LearnerReports {
 
         let lasting = self.lasting_keys();
         self.cards.retain(|_, (_, seen_at)| seen_at.elapsed() < POLL_TIMEOUT);
-        let has_lost_key = lasting != self.lasting_keys();
-        if self.has_keyless_gateway() {
-            return has_lost_key;
-        }
-
-        // Backdate the time, because a keyless gateway may just have started, and its card may not
-        // have arrived yet.
-        self.all_signed_at = unix_seconds().saturating_sub(POLL_TIMEOUT.as_secs());
-        had_keyless || has_lost_key
+        lasting != self.lasting_keys()
     }
 }
 
@@ -330,19 +310,13 @@ impl ClusterPoller {
     /// Records the stage and the lineage that a learner has reported. A learner that hasn't joined
     /// a cluster yet can't know the cluster's stage. Its report therefore counts only if no learner
     /// has reported before.
-    fn on_freshness(
-        &self,
-        reports: &mut LearnerReports,
-        cluster: Option<ClusterId>,
-        freshness: Option<Freshness>,
-    ) {
-        // Learners of release 0.1.1 report no stage, and their clusters have no lineage.
-        let is_settled = freshness.and_then(|it| it.stage).is_none_or(|stage| stage == Stage::Serving);
+    fn on_freshness(&self, reports: &mut LearnerReports, cluster: Option<ClusterId>, freshness: Freshness) {
+        let is_settled = freshness.stage.is_none_or(|stage| stage == Stage::Serving);
         let is_first = !std::mem::replace(&mut reports.has_stage, true);
         let is_news = cluster.map_or(is_first, |cluster| reports.settled != Some(cluster));
         if is_news {
             reports.settled = cluster.filter(|_| is_settled);
-            reports.lineage = freshness.and_then(|freshness| freshness.lineage);
+            reports.lineage = freshness.lineage;
             self.base_term.store(reports.lineage.map_or(0, |it| it.base_round), Ordering::Relaxed);
             self.is_unsettled.store(!is_settled, Ordering::Relaxed);
         }
@@ -406,19 +380,6 @@ impl ClusterPoller {
             }
         };
         timeout(POLL_TIMEOUT, known).await.map_err(|_| EtcdError::NoLeader)
-    }
-
-    /// Whether to accept an unsigned token that was issued at the time `issued`. Only gateways of
-    /// old releases issue unsigned tokens. The token is accepted only if there has been such a
-    /// gateway at all times since `issued`.
-    pub(crate) fn accepts_unsigned(&self, issued: u64) -> bool {
-        let reports = self.reports.borrow();
-        reports.has_keyless_gateway() && issued >= reports.all_signed_at
-    }
-
-    /// Whether all members of `cluster` can parse a token that contains its expiry time.
-    pub(crate) fn reads_token_ends(&self, cluster: ClusterId) -> bool {
-        self.reports.borrow().upgraded == Some(cluster)
     }
 
     pub(crate) fn has_leader(&self) -> bool {
@@ -689,14 +650,11 @@ impl Polls<'_> {
         let card = poller.keys.card(&[self.member, &heartbeat.encode_to_vec()].concat());
 
         let (status, cards) = connection.status_and_cards(&card).await?;
-        let health = if let NodeId::Learner(_) = node { connection.health().await? } else { None };
+        let health = if let NodeId::Learner(_) = node { Some(connection.health().await?) } else { None };
         let cluster = connection.cluster();
         let needs_stage = matches!(node, NodeId::Learner(_))
             && (cluster.is_none() || poller.reports.borrow().settled != cluster);
         let freshness = if needs_stage { Some(connection.freshness().await?) } else { None };
-        let needs_version =
-            matches!(node, NodeId::Learner(_)) && cluster.is_some_and(|id| !poller.reads_token_ends(id));
-        let version = if needs_version { connection.versions().await?.and_then(|it| it.known) } else { None };
 
         let leads = matches!(&status, Status::Proposer(proposer) if proposer.phase == PhaseName::Leading);
         lock(&self.connected).insert(node, leads);
@@ -704,9 +662,6 @@ impl Polls<'_> {
             Status::Learner(learner) => poller.reports.send_modify(|reports| {
                 reports.bytes = database_bytes(&learner);
                 reports.quota_bytes = learner.total.map_or(0, |quota| quota.most_bytes);
-                if version >= Some(ClusterVersion::V6) {
-                    reports.upgraded = cluster;
-                }
                 freshness.inspect(|freshness| poller.on_freshness(reports, cluster, *freshness));
                 cards.iter().for_each(|card| poller.keys.merge(card));
                 if reports.merge_cards(node, cards) {

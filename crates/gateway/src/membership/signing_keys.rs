@@ -103,11 +103,6 @@ impl KeyRing {
     }
 }
 
-/// Whether this card belongs to a running gateway of an old release, which has no signing keys.
-pub(crate) fn is_keyless(card: &[u8]) -> bool {
-    card_keys(card).is_some_and(|keys| keys.is_empty())
-}
-
 fn card_keys(card: &[u8]) -> Option<Vec<SigningKey>> {
     Some(CardKeys::decode(card).ok()?.keys.into_iter().filter_map(|key| key.try_into().ok()).collect())
 }
@@ -133,7 +128,6 @@ mod tests {
             let left = [&[0], &card[..]].concat();
             assert_eq!(Member::decode(card.clone()).as_ref(), Ok(&member));
             assert!(Member::decode(&left[..]).is_err(), "a gateway that has left is listed as a member");
-            assert_eq!([&plain[..], &card, &left].map(is_keyless), [true, false, false]);
             ring = KeyRing::new();
             ring.merge(&left);
         }

@@ -273,7 +273,7 @@ async fn poll_process(mut connection: Connection) -> Result<Reply, RpcError> {
     let quick_steps = steps.cumulative_buckets().find(|(us, _)| *us >= SLOW_STEP_US);
     let slow_steps = quick_steps.map_or(0, |(_, quick)| steps.count() - quick);
 
-    let health = if matches!(status, Status::Learner(_)) { connection.health().await? } else { None };
+    let health = if matches!(status, Status::Learner(_)) { Some(connection.health().await?) } else { None };
     let expired_leases = health.and_then(|health| health.expired_leases);
 
     // Choose the durations to report as disk commits. For an acceptor, these are its syncs. For a

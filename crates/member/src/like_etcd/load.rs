@@ -264,7 +264,7 @@ pub(super) async fn load(roles: &MemberRoles, source: &Source) -> Result<()> {
 
 async fn is_loaded(cluster: &ScopedCluster, learner: LearnerId) -> bool {
     let freshness = async { cluster.connect(learner.into(), REPLY_TIMEOUT).await?.freshness().await };
-    freshness.await.ok().flatten().is_some_and(|it| it.stage == Some(Stage::Serving))
+    freshness.await.is_ok_and(|it| it.stage == Some(Stage::Serving))
 }
 
 /// Loads `file` into the cluster. Returns false if the cluster doesn't answer.

@@ -93,12 +93,7 @@ pub(super) async fn follow(roles: &MemberRoles) -> Infallible {
 async fn awaits_upgrade(roles: &MemberRoles) -> bool {
     let own = AcceptorId(roles.home.record.number).into();
     let report = async { roles.registry.file().connect(own, REQUEST_TIMEOUT).await?.versions().await };
-    report
-        .await
-        .ok()
-        .flatten()
-        .and_then(|report| report.known)
-        .is_some_and(|known| known < ClusterVersion::V6)
+    report.await.ok().and_then(|report| report.known).is_some_and(|known| known < ClusterVersion::V6)
 }
 
 /// Raises the limit if all voters request the same higher value. Warns if a requested limit can't

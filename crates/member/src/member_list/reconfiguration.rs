@@ -203,7 +203,7 @@ async fn keep_requesting(
 async fn check_version(registry: &Registry) -> Result<(), ChangeError> {
     let own = AcceptorId(registry.number()).into();
     let report = async { registry.file().connect(own, ACCEPTOR_TIMEOUT).await?.versions().await };
-    if report.await.ok().flatten().and_then(|report| report.known) >= Some(ClusterVersion::V4) {
+    if report.await.ok().and_then(|report| report.known) >= Some(ClusterVersion::V4) {
         return Ok(());
     }
     Err(precondition("membership changes require cluster version 4; run `synod admin upgrade` first"))

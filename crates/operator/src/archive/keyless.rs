@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use synod_link::Received;
-use synod_protocol::{ClusterId, ClusterVersion, Control, LearnerId, Slot};
+use synod_protocol::{ClusterId, Control, LearnerId, Slot};
 use synod_store::{BackupReader, BackupWriter, SnapshotReader};
 use tokio::time::Instant;
 
@@ -113,9 +113,8 @@ impl KeylessFetcher {
         let mut connection = match self.connection.take().filter(|known| known.peer() == learner.into()) {
             Some(known) => known,
             None => {
-                let mut new = cluster.connect(learner.into(), STATUS_TIMEOUT).await.ok()?;
-                let is_supported = new.versions().await.ok()??.supported >= ClusterVersion::V4;
-                (is_supported && new.cluster() == Some(id)).then_some(new)?
+                let new = cluster.connect(learner.into(), STATUS_TIMEOUT).await.ok()?;
+                (new.cluster() == Some(id)).then_some(new)?
             }
         };
 

@@ -50,7 +50,7 @@ impl Pipeline {
         // possible value, because the cluster's limit may have been raised.
         let chunk_bytes = cluster.tuning.chunk_bytes.max(MAX_VALUE_BYTES);
         let fitting = cluster.tuning.peer_queue_bytes / 2 / chunk_bytes;
-        let depth = if connection.has_control() { fitting.clamp(1, MAX_DEPTH) } else { 1 };
+        let depth = fitting.clamp(1, MAX_DEPTH);
         Pipeline { connection, timeout, depth, due: 0, early: VecDeque::new(), timeouts: 0, notice: None }
     }
 

@@ -47,9 +47,9 @@ pub async fn control_trace(cluster: &ScopedCluster) -> Result<ControlTrace, Expl
     let mut trace = ControlTrace::default();
     for (node, answer) in answers {
         match answer {
-            Ok(Some(events)) => trace.messages.extend(events.into_iter().map(|event| run(node, event))),
+            Ok(events) => trace.messages.extend(events.into_iter().map(|event| run(node, event))),
             Err(error) if is_unreachable => return Err(ExplainError::Silent(error)),
-            Ok(None) | Err(_) => trace.silent.push(node.to_string()),
+            Err(_) => trace.silent.push(node.to_string()),
         }
     }
     trace.messages.sort_by_key(|run| Reverse(run.last_ago_us));
@@ -75,7 +75,7 @@ impl Display for ControlTrace {
             writeln!(f)?;
         }
         if !self.silent.is_empty() {
-            writeln!(f, "missing: {} (no answer, or an older release)", self.silent.join(", "))?;
+            writeln!(f, "missing: {} (no answer)", self.silent.join(", "))?;
         }
         Ok(())
     }

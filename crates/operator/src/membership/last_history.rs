@@ -87,7 +87,7 @@ async fn survey(file: &ScopedCluster, now: &Roster, next: &Roster, limit: Durati
 async fn extent_of(cluster: &ScopedCluster, learner: NodeId, limit: Duration) -> Option<HistoryExtent> {
     let ask = async { cluster.connect(learner, limit).await?.freshness().await };
     let freshness = timeout(limit, ask).await.ok()?.ok()?;
-    Some(freshness.and_then(|freshness| freshness.history).unwrap_or(HistoryExtent::NONE))
+    Some(freshness.history.unwrap_or(HistoryExtent::NONE))
 }
 
 /// How far back each learner's history reaches, for the learners that stay in the cluster and for

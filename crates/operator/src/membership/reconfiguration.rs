@@ -267,7 +267,7 @@ async fn refuse_older_releases(
 async fn cluster_version(cluster: &ScopedCluster) -> Option<ClusterVersion> {
     let poller = cluster.poller_of_all(rpc::STATUS_TIMEOUT);
     let reports = poller.once(|mut connection| async move { connection.versions().await }).await;
-    reports.into_iter().filter_map(|(_, report)| report.ok()??.known).max()
+    reports.into_iter().filter_map(|(_, report)| report.ok()?.known).max()
 }
 
 /// Makes the new acceptors join the cluster, and returns their disk ids.

@@ -136,7 +136,7 @@ impl Confirmation {
 
         let ask = |mut connection: Connection| async move {
             let (formation, _) = connection.form(FormStep::Query).await?;
-            let version = connection.versions().await?.and_then(|report| report.known);
+            let version = connection.versions().await?.known;
             Ok(Reply { cluster: formation.cluster(), disk: formation.disk(), version })
         };
         let any_cluster = ScopedCluster::any(&self.cluster);

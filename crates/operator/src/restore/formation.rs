@@ -127,7 +127,7 @@ async fn refuse_if_claimed(cluster: &ScopedCluster, own: Option<ClusterId>) -> R
             connection.health().await
         };
         let replies = cluster.poller_of_members(STATUS_TIMEOUT).once(ask).await;
-        replies.into_iter().filter_map(|(_, reply)| reply.ok()??.claimed_by).find(|id| Some(*id) != own)
+        replies.into_iter().filter_map(|(_, reply)| reply.ok()?.claimed_by).find(|id| Some(*id) != own)
     };
 
     // A process remembers a claim for a while, and the operator may just have stopped that cluster.

@@ -39,7 +39,7 @@ pub(super) async fn await_links(
         sleep(POLL_INTERVAL).await;
         let ask = |mut connection: Connection| async move { connection.health().await };
         let replies = cluster.poller(Vec::from_iter(ends), STATUS_TIMEOUT).once(ask).await;
-        reports.extend(replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??))));
+        reports.extend(replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?))));
     }
 }
 

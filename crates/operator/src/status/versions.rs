@@ -87,8 +87,7 @@ pub fn gateway_card(member: &[u8], release: &str) -> Bytes {
 /// One process's release, and whether it can take part in an upgrade.
 struct ReleaseReply {
     release: String,
-    /// `None` if the process's release is too old to send this report.
-    report: Option<VersionReport>,
+    report: VersionReport,
     /// The reason why the process applies no slots, if it is a stalled learner.
     stall: Option<StallReport>,
     /// For a learner: its applied slot, and the progress of the load if the cluster is loading.
@@ -104,16 +103,14 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
     let (report, stall) = connection.versions_and_stall().await?;
 
     let mut progress = None;
-    if let Status::Learner(learner) = &status
-        && report.as_ref().is_some_and(|report| report.supported >= ClusterVersion::V4)
-        && let Some(freshness) = connection.freshness().await?
-    {
+    if let Status::Learner(learner) = &status {
+        let freshness = connection.freshness().await?;
         let loading = || Loading { keys: learner.keys, advice: how_to_finish(freshness.lineage) };
         progress = Some((freshness.applied, freshness.stage.is_some_and(Stage::is_loading).then(loading)));
     }
 
     let obstacle = match status {
-        _ if report.as_ref().is_none_or(|it| it.supported < ClusterVersion::NEWEST) => Some("older release"),
+        _ if report.supported < ClusterVersion::NEWEST => Some("older release"),
         _ if health.is_read_only => Some("read-only disk"),
         Status::Acceptor(acceptor) if acceptor.formation.cluster().is_none() => Some("not formed"),
         Status::Acceptor(acceptor) if acceptor.full => Some("full disk"),
@@ -122,7 +119,7 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
         Status::Proposer(proposer) if proposer.next_roster.is_some() => Some("reconfiguration under way"),
         Status::Acceptor(_) | Status::Proposer(_) | Status::Learner(_) => None,
     };
-    let release = report.as_ref().map_or(health.version, |report| report.release.clone());
+    let release = report.release.clone();
     Ok(ReleaseReply { release, report, stall, progress, obstacle })
 }
 
@@ -242,7 +239,7 @@ fn releases(cluster: &ScopedCluster, answers: ReleaseReplies, gateways: Gateways
         let obstacle = match answer {
             Ok(ReleaseReply { release, report, stall, progress, obstacle }) => {
                 learners.extend(progress);
-                cluster_version = cluster_version.max(report.and_then(|report| report.known));
+                cluster_version = cluster_version.max(report.known);
                 stalls.extend(stall.map(|stall| (node.to_string(), stall)));
                 releases.insert(node.to_string(), release);
                 obstacle

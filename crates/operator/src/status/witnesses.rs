@@ -27,7 +27,7 @@ pub(super) async fn confirm_unreached(cluster: &ScopedCluster, facts: &Facts, be
 
         let ask = |mut connection: Connection| async move { connection.health().await };
         let replies = cluster.poller(facts.reports.keys().copied(), STATUS_TIMEOUT).once(ask).await;
-        let reports = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??))).collect();
+        let reports = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?))).collect();
         suspects = &suspects & &facts.find_unreached(&reports);
         if is_last {
             break;

@@ -26,7 +26,7 @@ pub enum Event<'a> {
         is_under_way: bool,
     },
     /// A connection to a daemon has just opened. Without this event, no connection allows
-    /// [quiescence](crate::transport#quiescence).
+    /// [quiescence](crate::transport#quiescence), as in the model and the lessons.
     Quiescence {
         /// The daemon.
         peer: NodeId,

@@ -9,9 +9,8 @@
 //! 2. A new variant (of message, or of anything inside one) is the last one of its enum. A receiver
 //!    that doesn't know it ignores the message, as if it were lost.
 //!
-//! So no process needs to know what an older one understands. The released message types are
-//! frozen: a new message is a [`Control`](crate::Control). Commands and formats on disk change only
-//! with the [`ClusterVersion`](crate::ClusterVersion).
+//! So no process needs to know what an older one understands. Commands and formats on disk change
+//! only with the [`ClusterVersion`](crate::ClusterVersion).
 
 use bytes::{Buf, Bytes};
 use serde::de::DeserializeOwned;
@@ -29,7 +28,7 @@ pub struct Versions {
 }
 
 /// The protocol versions that this release supports.
-pub const SUPPORTED_VERSIONS: Versions = Versions { oldest: 13, newest: 20 };
+pub const SUPPORTED_VERSIONS: Versions = Versions { oldest: 19, newest: 20 };
 
 /// Maximum bytes by which a newer release may lengthen a message.
 const NEW_FIELDS: usize = 256;

@@ -156,7 +156,7 @@ fn golden_bytes_of_a_greeting() {
         "77000000",
         "53594e4f440d0a00",                   // magic
         "14000000",                           // newest version
-        "0d000000",                           // oldest version
+        "13000000",                           // oldest version
         "00000000",                           // Greeting::Hello
         "010000000200",                       // from p2
         "000000000100",                       // to a1

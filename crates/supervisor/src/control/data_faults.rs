@@ -43,7 +43,7 @@ impl Survey {
     pub(super) async fn take(members: Cluster) -> Survey {
         let nodes = Vec::from_iter(members.nodes().map(|(node, _)| node));
         let ask = |mut connection: Connection| async move {
-            let scrub = connection.health().await?.and_then(|report| report.scrub);
+            let scrub = connection.health().await?.scrub;
             Ok((connection.status().await?, scrub.unwrap_or_default()))
         };
         let replies = ScopedCluster::of(&members).poller(nodes, REPLY_TIMEOUT).once(ask).await;

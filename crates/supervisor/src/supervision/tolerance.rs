@@ -38,7 +38,7 @@ impl Tolerance {
         let ask = |mut connection: Connection| async move { connection.health().await };
         let replies = ScopedCluster::of(&members).poller(learners, ALARM_TIMEOUT).once(ask).await;
 
-        let reports = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??)));
+        let reports = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?)));
         Tolerance::new(&supervisor.state(), reports.collect())
     }
 

@@ -137,7 +137,7 @@ impl Releases {
         let acceptor = *cluster.acceptors.keys().next().expect("a cluster has acceptors");
         let report =
             ScopedCluster::of(cluster).connect(acceptor.into(), RECOVERY_TIMEOUT).await?.versions().await?;
-        self.share_version.set(report.is_some_and(|report| report.supported >= ClusterVersion::NEWEST));
+        self.share_version.set(report.supported >= ClusterVersion::NEWEST);
 
         let (is_formed, stderr) = self.admin(Release::Earlier, "form").await?;
         ensure!(is_formed, "the earlier release's `synod admin form` failed: {stderr}");

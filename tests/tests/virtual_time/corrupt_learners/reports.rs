@@ -14,7 +14,7 @@ pub(super) async fn expect_report(daemons: &Daemons, node: impl Into<NodeId>, st
     says(&overview(&daemons.cluster).await.to_string(), &[&format!("{node}: {state}")]);
 
     let mut connection = ScopedCluster::of(&daemons.cluster).connect(node, DEADLINE).await.unwrap();
-    assert_eq!(connection.health().await.unwrap().unwrap().scrub.unwrap().found_total, 1);
+    assert_eq!(connection.health().await.unwrap().scrub.unwrap().found_total, 1);
 }
 
 #[test]

@@ -13,16 +13,7 @@ use commands::commands;
 use messages::{to_acceptors, to_clients, to_learners, to_proposers};
 
 /// The files, from the oldest version to the newest.
-const FILES: [&str; 8] = [
-    include_str!("golden/13.txt"),
-    include_str!("golden/14.txt"),
-    include_str!("golden/15.txt"),
-    include_str!("golden/16.txt"),
-    include_str!("golden/17.txt"),
-    include_str!("golden/18.txt"),
-    include_str!("golden/19.txt"),
-    include_str!("golden/20.txt"),
-];
+const FILES: [&str; 2] = [include_str!("golden/19.txt"), include_str!("golden/20.txt")];
 
 /// The comment at the top of each file.
 const ABOUT: &str = "\
