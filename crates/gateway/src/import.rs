@@ -25,8 +25,8 @@ use anyhow::{Context, Result, bail, ensure};
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Refusal, Revision};
 use synod_console::println;
 use synod_operator::restore::{FirstCopy, RestoreError};
+use synod_protocol::Cluster;
 use synod_protocol::command::AdminCommand;
-use synod_protocol::{Cluster, ClusterVersion};
 use tokio::time::{sleep, timeout};
 
 use crate::api::etcdserverpb::RangeRequest;
@@ -124,7 +124,7 @@ impl Import {
         options: &ImportOptions,
         report: fn(&str),
     ) -> Result<()> {
-        if options.prefix.is_empty() && cluster.settings.initial_cluster_version >= ClusterVersion::V4 {
+        if options.prefix.is_empty() {
             Import::check_source(source, &KeyRange::all()).await?;
             if options.without_authentication || access::reason_for_login(source, cluster).await?.is_none() {
                 FirstCopy::form(cluster, report).await?;

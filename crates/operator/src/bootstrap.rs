@@ -275,9 +275,14 @@ pub(crate) async fn form_for_load(
     revision: Revision,
     report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
+    // A load needs version 6, and a loading cluster can't be upgraded.
+    let mut cluster = cluster.clone();
+    let version = &mut cluster.settings.initial_cluster_version;
+    *version = ClusterVersion::V6.max(*version);
+    let cluster = &cluster;
+
     let disk = |formation, acceptor| {
-        // Below cluster version 3, a cluster counts as loading until its revision is above 0. So a
-        // load that ends at revision 0, and has no keys, gets an ordinary cluster.
+        // A load that ends at revision 0, and has no keys, gets an ordinary cluster.
         if revision == Revision::ZERO {
             return serving_disk(descent.replaces);
         }

@@ -19,7 +19,6 @@ mod pipeline;
 mod plan;
 mod retired_names;
 mod revisions;
-mod value_limit;
 
 use std::fs::File;
 use std::io::Seek;
@@ -28,7 +27,7 @@ use synod_client::{CallError, Client};
 use synod_link::host;
 use synod_protocol::command::{AdminCommand, Refusal};
 use synod_protocol::rights::{Rights, RightsChange, Secret};
-use synod_protocol::{ClusterId, Lineage, Revision};
+use synod_protocol::{ClusterId, ClusterVersion, Lineage, Revision};
 
 use crate::backup::{Flaw, ReadError, Reader, Verified};
 use crate::bootstrap::FormError;
@@ -76,8 +75,8 @@ pub enum RestoreError {
     #[error(
         "the backup has a {what} of {found} bytes, but this cluster's limit is {limit} bytes; nothing was \
          sent to the cluster\n\
-         hint: restore into a cluster formed with higher [limits]. From cluster version 6 on, `synod admin \
-         limit --value-bytes` can also raise the limit for values"
+         hint: restore into a cluster formed with higher [limits]. For values, `synod admin limit \
+         --value-bytes` can also raise the limit"
     )]
     TooLong {
         /// `key` or `value`.
@@ -93,13 +92,12 @@ pub enum RestoreError {
     /// The cluster file belongs to another cluster.
     #[error("{0}")]
     Mismatch(#[source] CallError),
-    /// The cluster skips the calls that restore leases.
+    /// The cluster's version is too low for a restore.
     #[error(
-        "leases can be restored only when all proposers and learners run this release, and each learner has \
-         been started\n\
-         hint: upgrade or start them and run this command again, or add --without-leases"
+        "a restore needs cluster version 6 or later; nothing was changed\n\
+         hint: run `synod admin upgrade`, and then this command again"
     )]
-    EarlierRelease,
+    OldVersion,
     /// The cluster doesn't answer.
     #[error(
         "the restore stopped, because no request was answered for {STALL_TIMEOUT:?}. The cluster serves no \
@@ -223,7 +221,7 @@ pub async fn load(
     }
 
     let mut progress = Progress::begin(client, report).await;
-    value_limit::check_version(client, limits, verified.longest_value, &mut progress).await?;
+    require_version(client, &mut progress).await?;
     let content = Content { rights: &rights, leases: &leases };
     let lineage = match lineage::begin(client, wanted, min_skip, content, &mut progress).await? {
         Start::Load(lineage) => lineage,
@@ -248,7 +246,8 @@ pub async fn load(
     }
 
     if raised_value_bytes > limits.value_bytes {
-        value_limit::raise(client, raised_value_bytes, &mut progress).await?;
+        let bytes = progress.retry(|| client.raise_value_limit(raised_value_bytes)).await?;
+        progress.report(&format!("raised the value size limit to {bytes} bytes"));
     }
 
     // The backup's size quota takes the place of the cluster's at the end. It may be too small for
@@ -283,11 +282,7 @@ pub async fn load(
     }
     for some in etcd_passwords.chunks(PASSWORDS_PER_CALL) {
         let command = AdminCommand::KeepEtcdPasswords(some.into());
-        match progress.retry(|| client.administer(&command)).await {
-            // Below cluster version 5, there are none.
-            Err(RestoreError::Refused(Refusal::Unsound)) => break,
-            kept => kept?,
-        }
+        progress.retry(|| client.administer(&command)).await?;
     }
 
     if let Some(bytes) = total_bytes {
@@ -315,6 +310,15 @@ pub async fn load(
     summary.keys = keys;
     summary.revision = lineage.loaded_revision();
     Ok(Loaded { backup: Verified { summary, checksum, ..verified }, was_finished: false })
+}
+
+/// Fails unless the cluster has all the commands of a restore. A loading cluster can't be upgraded.
+async fn require_version(client: &Client, progress: &mut Progress<impl Report>) -> Result<(), RestoreError> {
+    let command = AdminCommand::ConfirmVersion(ClusterVersion::V6);
+    match progress.retry(|| client.administer(&command)).await {
+        Err(RestoreError::Refused(Refusal::Unsound)) => Err(RestoreError::OldVersion),
+        confirmed => confirmed,
+    }
 }
 
 /// Another handle on the file, at its start.

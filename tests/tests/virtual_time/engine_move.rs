@@ -128,30 +128,12 @@ fn a_snapshot_that_is_too_large_for_memory_is_fetched_to_disk() {
 }
 
 #[test]
-fn below_version_6_a_learner_warns_and_moves_only_if_it_cannot_go_on() {
+fn a_learner_moves_below_version_6_too() {
     for_seeds(async || {
-        // A start leaves more room than a running learner does.
-        for is_restarted in [false, true] {
-            let mut daemons = prepare("move-late", 1, 5).serving().await;
-            let client = daemons.client();
-            fill(&client, 0..86).await;
-            assert_eq!(engines(&daemons).await, ["memory"], "the way back stays open");
-
-            let status = synod_operator::overview(&daemons.cluster).await.to_string();
-            synod_tests::says(
-                &status,
-                &["memory     l1 uses", "of 16 MiB", "warning    l1: its keys are outgrowing"],
-            );
-            synod_tests::says(&daemons.log(L1), &["Run `synod admin upgrade`"]);
-
-            if is_restarted {
-                daemons.stop(L1).await;
-                daemons.start(L1);
-            } else {
-                fill(&client, 86..93).await;
-            }
-            assert_eq!(engines(&daemons).await, ["disk"]);
-            assert!(client.get("big/85").await.unwrap().value.is_some());
-        }
+        let daemons = prepare("move-old", 1, 5).serving().await;
+        let client = daemons.client();
+        fill(&client, 0..86).await;
+        assert_eq!(engines(&daemons).await, ["disk"]);
+        assert!(client.get("big/85").await.unwrap().value.is_some());
     });
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use synod_client::{Client, Options, Refusal};
+use synod_client::{Client, Options};
 use synod_operator::archive::{self, Moment};
 use synod_operator::backup::{self, Reader, Target};
 use synod_operator::membership::{self, Edit, MemberAddress};
@@ -335,11 +335,8 @@ impl World {
         self.stop_all();
         witnesses.begin_load();
         self.hosts.members().chain([NEWCOMER.into()]).for_each(|node| self.hosts.wipe(node));
-        if self.random.random_bool(0.3) {
-            self.version = ClusterVersion::NEWEST;
-        }
-        // Below cluster version 4, the manual says to stop the applications that write.
-        witnesses.pause_writes(&self.hosts, self.version < ClusterVersion::V4);
+        let least = if self.random.random_bool(0.3) { ClusterVersion::NEWEST } else { ClusterVersion::V6 };
+        self.version = self.version.max(least);
         if plan.bump == Some(0) {
             witnesses.allow_lower_token();
         }
@@ -361,7 +358,6 @@ impl World {
         sleep(CALM).await;
         assert!(self.run_command(plan).await, "a command that has finished loads the cluster again");
         self.hosts.stop(OPERATOR);
-        witnesses.pause_writes(&self.hosts, false);
 
         let client = self.hosts.client().with_deadline(DEADLINE);
         assert_eq!(
@@ -397,9 +393,6 @@ impl World {
                 Ok(loaded) => Ok(loaded.was_finished),
                 // The lock's holder writes as soon as it can.
                 Err(RestoreError::WrittenSince(_)) => Ok(true),
-                Err(RestoreError::Refused(Refusal::NotEmpty { .. })) if self.version < ClusterVersion::V4 => {
-                    Ok(true)
-                }
                 Err(error) => Err(RecoveryError::from(error)),
             }
         };

@@ -78,10 +78,13 @@ fn a_backup_carries_a_raised_limit_into_a_cluster_that_can_have_it() {
         assert_eq!(length_of(&new.client(), "kept").await, 200);
         assert_limit(&new.client(), 300).await;
 
+        let other = small_cluster("").await;
+        other.restore(&unused).await;
+        assert_limit(&other.client(), 300).await;
+
         let earlier = small_cluster("[settings]\ninitial_cluster_version = 5").await;
         let refused = restore(&earlier, File::open(used).unwrap(), Plan::default()).await;
-        assert!(matches!(refused, Err(RestoreError::TooLong { found: 200, .. })), "{refused:?}");
-        earlier.restore(&unused).await;
+        assert!(matches!(refused, Err(RestoreError::OldVersion)), "{refused:?}");
         assert_limit(&earlier.client(), 100).await;
     });
 }

@@ -21,13 +21,10 @@ use synod_protocol::txn::{Action, Comparison, Condition, Predicate, Txn};
 use synod_protocol::{LeaseId, Revision};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tracing::warn;
 
 use crate::clock::{Deadline, conflict_pause, timeout_at, until};
 use crate::driver::{DriverHandle, ReplyReceiver};
 use crate::outcome::{At, CallError, Failure, Response};
-
-const DENIED: CallError = CallError::Failed(Failure::Refused(Refusal::Denied));
 
 /// The counter's value after an addition. It is `None` if the stored value isn't an `i64`, or if
 /// the addition would overflow.
@@ -133,7 +130,6 @@ struct Combiner {
 impl Combiner {
     async fn run(mut self) {
         let mut conflicts = 0;
-        let mut denied_lease = None;
         while let Some((before_id, deadline)) = self.next_round() {
             let started_at = Instant::now();
             let timeout_error =
@@ -160,8 +156,8 @@ impl Combiner {
             // Fail the additions that are too close to their deadline for a commit, and write the
             // total of the others.
             self.fail(before_id, &timeout_error, |late| !late.allows_commit());
-            let lease =
-                record.as_ref().and_then(|record| record.lease).filter(|lease| Some(*lease) != denied_lease);
+            // The put names the lease, so that the counter keeps it.
+            let lease = record.as_ref().and_then(|record| record.lease);
             let (combined, write) = self.submit(before_id, record.as_ref(), lease, deadline);
             let succeeded = match write {
                 Some(write) => match async { write?.await.unwrap_or(Err(CallError::Unknown)) }.await {
@@ -170,25 +166,6 @@ impl Combiner {
                 },
                 None => Ok(true),
             };
-
-            // If the counter has a lease, the put names that lease so that the counter keeps it.
-            // The user may be allowed to write the key, but not to use the lease. If that is why
-            // the write was denied, retry without the lease.
-            if succeeded == Err(DENIED)
-                && let Some(lease) = lease
-            {
-                self.requeue(combined);
-                match self.may_keep(lease, deadline).await {
-                    Ok(true) => {}
-                    Ok(false) => {
-                        warn!(key = ?self.key, "detached a counter from its lease, because the lease has another user's \
-                             keys and the cluster version is below 5");
-                        denied_lease = Some(lease);
-                    }
-                    Err(error) => self.fail(before_id, &error, |_| !error.is_transient()),
-                }
-                continue;
-            }
 
             // Another write changed the key after the read, so back off and retry.
             if succeeded == Ok(false) {
@@ -200,7 +177,6 @@ impl Combiner {
             }
 
             conflicts = 0;
-            denied_lease = None;
             for (_, addition, sum) in combined {
                 let _gone = addition.reply_to.send(succeeded.clone().map(|_| sum));
             }
@@ -275,29 +251,6 @@ impl Combiner {
         });
         txn.when.extend(lease.map(|lease| Condition::has_lease(self.key.clone(), lease)));
         self.driver.with_deadline(until(deadline.end)).submit_write(Operation::Txn { body: txn.encode() })
-    }
-
-    /// Checks whether the user may write the key so that it stays attached to `lease`. Below
-    /// cluster version 5, that requires permission for all keys of the lease. Fails if the user may
-    /// not write the key at all.
-    async fn may_keep(&self, lease: LeaseId, deadline: Deadline) -> Result<bool, CallError> {
-        let dry_run = |lease| {
-            let write =
-                self.put_if(Predicate::Modified(Comparison::Less, Revision::ZERO), 0, lease, deadline);
-            async { write?.await.map_err(closed)? }
-        };
-
-        // Both writes have a condition that is never true, so they only test permissions.
-        //
-        // Test without the lease first, because the user may be granted write permission between
-        // the two tests. In the opposite order, the test with the lease would then fail, and the
-        // test without it would succeed. The lease would look like the cause, and the counter would
-        // lose it needlessly.
-        dry_run(None).await?;
-        match dry_run(Some(lease)).await {
-            Err(error) if error == DENIED => Ok(false),
-            other => other.map(|_| true),
-        }
     }
 
     /// Puts additions back on the waiting list after their write has had no effect. Drops the

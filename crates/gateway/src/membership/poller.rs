@@ -32,8 +32,8 @@ use synod_operator::rpc::{Connection, RpcError};
 use synod_operator::{PollHandler, ScopedCluster, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{
-    Ballot, Cluster, ClusterId, ClusterVersion, Freshness, Lineage, NodeId, PlacementEdits, ProposerId,
-    Revision, Stage, Trouble, TroubleKind,
+    Ballot, Cluster, ClusterId, Freshness, Lineage, NodeId, PlacementEdits, ProposerId, Revision, Stage,
+    Trouble, TroubleKind,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -42,7 +42,7 @@ use crate::convert::database_bytes;
 use crate::error::EtcdError;
 use crate::membership::high_water::HighWaterMark;
 use crate::membership::signing_keys::{KeyRing, SigningKey, lasting_keys};
-use crate::util::{lock, unix_seconds};
+use crate::util::lock;
 
 /// The interval between two polls of a process.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,8 +8,6 @@
 //! - The memory that the whole process uses. Besides the state, this includes buffers, stacks, the
 //!   allocator's overhead, and overwritten values that open snapshots still refer to.
 
-use synod_protocol::ClusterVersion;
-
 /// Where a learner keeps its keys.
 #[allow(missing_docs, reason = "comments on the variants would appear in --help")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -39,9 +37,6 @@ const HIGH_USE: Threshold = Threshold { first: 70, spread: 15 };
 /// If the whole process needs this much memory, too little is left to convert the state while the
 /// learner keeps running.
 const TIGHT_USE: Threshold = Threshold { first: 82, spread: 6 };
-/// If the whole process needs this much memory, the learner can't continue with the memory engine.
-/// It then moves even though that complicates a downgrade (see `Obstacle::WayBack`).
-const FINAL_USE: Threshold = Threshold { first: 90, spread: 9 };
 /// The percentage of the free memory that the loaded checkpoints may fill at startup.
 const LOADED_PERCENT: u64 = 85;
 
@@ -54,7 +49,6 @@ const BURST_BYTES_PER_KEY: u64 = 64;
 pub(super) struct Facts {
     /// The engine that the operator has configured.
     pub(super) engine: Engine,
-    pub(super) version: Option<ClusterVersion>,
     /// `rank` is the number of the roster's learners with a lower id. `peers` is the number of the
     /// roster's learners other than this one.
     pub(super) rank: u64,
@@ -89,9 +83,6 @@ pub(super) enum Choice {
 pub(super) enum Obstacle {
     NamedEngine,
     Disk,
-    /// The cluster version is below 6, so the operator may still downgrade to release 0.1.3. That
-    /// release would start on a converted directory only if it were given `--engine disk`.
-    WayBack,
 }
 
 pub(super) fn choose(facts: Facts) -> Choice {
@@ -117,9 +108,6 @@ pub(super) fn choose(facts: Facts) -> Choice {
     if !facts.can_convert {
         return Choice::Warn(Obstacle::Disk);
     }
-    if facts.version < Some(ClusterVersion::V6) && !reaches(needed_bytes, FINAL_USE) {
-        return Choice::Warn(Obstacle::WayBack);
-    }
 
     // A learner that is fetching a snapshot gains nothing from a background move. It can't serve
     // clients anyway, and it must restart the transfer after the move.
@@ -131,8 +119,7 @@ pub(super) fn choose(facts: Facts) -> Choice {
 }
 
 /// The most memory that the memory engine may fill when it loads its checkpoints at startup. If
-/// they need more, they are converted to the disk engine, even at a cluster version that still
-/// allows a downgrade.
+/// they need more, they are converted to the disk engine.
 pub(super) fn max_loaded_bytes(engine: Engine, limit_bytes: u64, used_bytes: u64) -> u64 {
     if engine == Engine::Memory {
         return u64::MAX;
@@ -150,7 +137,6 @@ mod tests {
     fn with(state_bytes: u64, used_bytes: u64) -> Facts {
         Facts {
             engine: Engine::Auto,
-            version: Some(ClusterVersion::V6),
             rank: 0,
             peers: 2,
             limit_bytes: 1_000,
@@ -164,7 +150,6 @@ mod tests {
 
     #[test]
     fn a_learner_moves_by_size_and_rank_unless_something_forbids_it() {
-        let version = Some(ClusterVersion::V5);
         let engine = Engine::Memory;
         for (case, facts, choice) in [
             ("small", with(449, 699), Stay),
@@ -183,10 +168,8 @@ mod tests {
             ("named, small", Facts { engine, ..with(300, 400) }, Stay),
             ("named", Facts { engine, ..with(900, 990) }, Warn(Obstacle::NamedEngine)),
             ("no room", Facts { can_convert: false, ..with(900, 990) }, Warn(Obstacle::Disk)),
-            ("way back", Facts { version, ..with(800, 899) }, Warn(Obstacle::WayBack)),
-            ("no version yet", Facts { version: None, ..with(450, 500) }, Warn(Obstacle::WayBack)),
-            ("can't go on", Facts { version, ..with(800, 900) }, MoveAtOnce),
-            ("third can't go on", Facts { version, rank: 2, ..with(800, 840) }, MoveAtOnce),
+            ("can't go on", with(800, 900), MoveAtOnce),
+            ("third can't go on", Facts { rank: 2, ..with(800, 840) }, MoveAtOnce),
         ] {
             assert_eq!(choose(facts), choice, "{case}");
         }

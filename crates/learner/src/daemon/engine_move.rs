@@ -106,11 +106,6 @@ impl EngineMove {
                  that setting, or give it more memory"
             }
             Obstacle::Disk => self.disk_trouble.as_deref()?,
-            Obstacle::WayBack => {
-                "below cluster version 6 it switches to the disk engine only when memory is almost \
-                 exhausted. Run `synod admin upgrade`, restart it with --engine disk (SYNOD_ENGINE), or \
-                 give it more memory"
-            }
         };
         Some(format!("its keys are outgrowing its memory, and {rest}"))
     }
@@ -297,7 +292,6 @@ fn facts_of<S: Storage>(learner: &Learner<S>, engine: Engine, usage: Usage) -> F
     let fetched = learner.snapshot_receiver.fetched_state();
     Facts {
         engine,
-        version: state.version,
         rank: state.peers().filter(|peer| *peer < state.config.id).count() as u64,
         peers: state.peers().count() as u64,
         limit_bytes: usage.limit_bytes,

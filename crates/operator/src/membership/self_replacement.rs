@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use synod_protocol::message::{FormStep, Formation};
-use synod_protocol::{AcceptorId, ClusterId, ClusterVersion, DiskId, NodeId, Roster};
+use synod_protocol::{AcceptorId, ClusterId, DiskId, NodeId, Roster};
 
 use super::edit::{Edit, next_roster};
 use super::reconfiguration::{drive_reconfiguration, join_acceptors, rpc_timeout};
@@ -34,11 +34,6 @@ pub enum Obstacle {
     /// A restore or a recovery may be in progress.
     #[error("another cluster answers at the address of {0}")]
     OtherCluster(AcceptorId),
-    /// The cluster version is below 6, so the leader may run an older release. Such a leader starts
-    /// the vote on a next roster without checking that quorums of both rosters answer. If one of
-    /// those quorums is down, the cluster becomes unavailable.
-    #[error("replacing a disk requires cluster version 6; run `synod admin upgrade`")]
-    OldVersion,
     /// The other acceptors can't form a quorum even if all of them run.
     #[error("the other acceptors are too few to form a quorum")]
     TooFewMembers,
@@ -70,11 +65,10 @@ pub struct Confirmation {
     acceptor: AcceptorId,
 }
 
-/// An acceptor's report of its own cluster, disk and cluster version.
+/// An acceptor's report of its own cluster and disk.
 struct Reply {
     cluster: Option<ClusterId>,
     disk: Option<DiskId>,
-    version: Option<ClusterVersion>,
 }
 
 impl Confirmation {
@@ -136,14 +130,12 @@ impl Confirmation {
 
         let ask = |mut connection: Connection| async move {
             let (formation, _) = connection.form(FormStep::Query).await?;
-            let version = connection.versions().await?.known;
-            Ok(Reply { cluster: formation.cluster(), disk: formation.disk(), version })
+            Ok(Reply { cluster: formation.cluster(), disk: formation.disk() })
         };
         let any_cluster = ScopedCluster::any(&self.cluster);
         let poller = any_cluster.poller(others.into_iter().map(NodeId::from), rpc_timeout(TIMEOUT));
 
         let mut voters = 0;
-        let mut version = None;
         for (node, reply) in poller.once(ask).await {
             let (NodeId::Acceptor(id), Ok(reply)) = (node, reply) else { continue };
             if reply.cluster.is_some_and(|cluster| cluster != self.membership.id) {
@@ -151,15 +143,11 @@ impl Confirmation {
             }
             if reply.disk.is_some_and(|disk| roster.is_member((id, disk))) {
                 voters += 1;
-                version = version.max(reply.version);
             }
         }
 
         if voters < quorum {
             return Err(Obstacle::NoQuorum);
-        }
-        if version < Some(ClusterVersion::V6) {
-            return Err(Obstacle::OldVersion);
         }
         Ok(())
     }

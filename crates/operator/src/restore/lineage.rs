@@ -90,10 +90,6 @@ pub(super) async fn begin(
     let command = AdminCommand::BeginLoad(wanted);
     match progress.retry(|| client.administer(&command)).await {
         Ok(()) => Ok(Start::Load(own.map_or(wanted, |own| own.resumed_by(wanted)))),
-        Err(RestoreError::Refused(Refusal::Unsound)) => {
-            progress.warn("below cluster version 4, client writes can interfere with a restore; keep applications stopped until it has finished");
-            Ok(Start::Load(wanted))
-        }
         Err(error @ RestoreError::Refused(Refusal::OtherBackup { .. })) => {
             Err(recorded.map_or(error, RestoreError::OtherLineage))
         }

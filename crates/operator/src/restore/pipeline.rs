@@ -91,16 +91,7 @@ pub(super) async fn grant(
 ) -> Result<(), RestoreError> {
     let grant = |&(lease, ttl_ms): &(LeaseId, u64)| client.restore_lease(lease, ttl_ms, backup);
     for batch in leases.chunks(MAX_IN_FLIGHT_CALLS.get().min(LEASE_BATCH)) {
-        let mut skipped = 0;
         while let Err(error) = try_join_all(batch.iter().map(grant)).await {
-            // A release that can't restore leases ignores these requests, which looks like an
-            // ordinary timeout. To detect such a release, send a request that every release
-            // answers: a compaction to revision 0, which changes nothing. Give up the second time
-            // that the compaction gets a reply while the leases don't.
-            skipped += u32::from(error == CallError::Unknown && client.compact(Revision::ZERO).await.is_ok());
-            if skipped > 1 {
-                return Err(RestoreError::EarlierRelease);
-            }
             progress.wait_before_retry(error).await?;
         }
         progress.on_reply();

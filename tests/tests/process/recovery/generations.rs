@@ -41,6 +41,8 @@ async fn a_loading_cluster_shows_nothing_and_either_command_finishes_it_with_the
         start_anew(&mut daemons, "old").await;
         synod(&daemons, "admin form", 0).await;
         daemons.wait_until_serving().await;
+        says(&synod(&daemons, "restore monday.gz", 1).await, &["nothing was changed", "synod admin upgrade"]);
+        synod(&daemons, "admin upgrade", 0).await;
         client(&daemons).limit_total_bytes(30).await.unwrap();
         says(&synod(&daemons, "admin recover --yes monday.gz", 1).await, &["the cluster is full"]);
         let client = client(&daemons);
@@ -60,9 +62,8 @@ async fn a_loading_cluster_shows_nothing_and_either_command_finishes_it_with_the
         assert!(errors[1].to_string().contains("alarm:NOSPACE"), "{status}");
 
         synod(&daemons, "admin limit --total-bytes off", 0).await;
-        // From cluster version 4 on, the skip of the first run is recorded.
-        let flags = if version >= 4 { " --bump-revision 0" } else { "" };
-        synod(&daemons, &format!("restore monday.backup{flags}"), 0).await;
+        // The skip of the first run is recorded.
+        synod(&daemons, "restore monday.backup --bump-revision 0", 0).await;
         let next = client.put("next", "1").await.unwrap().value;
         assert!(next > CLOCK, "a restore has ended a recovery without its skip");
         assert!(matches!(watch.next().await, Err(CallError::Failed(Failure::Compacted { .. }))));

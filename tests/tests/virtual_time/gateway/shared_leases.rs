@@ -8,7 +8,7 @@ use super::server::Gateway;
 use crate::{Daemons, for_seeds};
 
 #[test]
-fn a7_a_counter_on_a_shared_lease_counts_and_from_version_5_on_keeps_it() {
+fn a7_a_counter_keeps_a_shared_lease_and_counts_from_version_5_on() {
     for_seeds(async || {
         for version in [4, 5] {
             let settings = format!("[settings]\ninitial_cluster_version = {version}");
@@ -43,11 +43,14 @@ fn a7_a_counter_on_a_shared_lease_counts_and_from_version_5_on_keeps_it() {
             let keys = app.namespace("").json::<i64>();
             let kept = app.transact(async |tx| tx.put_keeping_lease(&keys, "own", 1).await).await;
             assert_eq!(kept.is_ok(), version == 5, "{kept:?}");
-            assert_eq!(app.counter("own").add(2).await.ok(), Some(3), "the counter doesn't count");
+            assert_eq!(app.counter("own").add(2).await.ok(), (version == 5).then_some(3));
             let denied = RecipeError::from(CallError::Failed(Failure::Refused(Refusal::Denied)));
             assert_eq!(app.counter("other").add(2).await.unwrap_err().to_string(), denied.to_string());
             let record = app.record("own", Consistency::Linearizable).await.unwrap().value.record.unwrap();
-            assert_eq!((&record.value[..], record.lease.is_some()), (&b"3"[..], version == 5));
+            assert_eq!(
+                (&record.value[..], record.lease.is_some()),
+                (&(if version == 5 { b"3" } else { b"1" })[..], true)
+            );
         }
     });
 }

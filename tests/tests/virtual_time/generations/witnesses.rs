@@ -148,10 +148,6 @@ impl Witnesses {
         [READERS, HOLDER].into_iter().for_each(|host| hosts.resume(host));
     }
 
-    pub(super) fn pause_writes(&self, hosts: &VirtualCluster, is_paused: bool) {
-        if is_paused { hosts.pause(HOLDER) } else { hosts.resume(HOLDER) }
-    }
-
     /// A restore skips no revisions, so the next token may be lower than the last.
     pub(super) fn allow_lower_token(&self) {
         self.0.lock().unwrap().plain_restores += 1;

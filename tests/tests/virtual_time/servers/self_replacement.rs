@@ -44,7 +44,7 @@ fn a_server_replaces_its_disk_only_when_that_is_safe() {
         let own = below(3);
 
         match seed() % CASES {
-            0 => old_version(&Group::form(Mode::File, 3, ClusterVersion::V5).await, own).await,
+            0 => two_of_three(&Group::form(Mode::File, 3, ClusterVersion::V5).await).await,
             1 => overtaken(&form(Mode::Etcd, 3).await, own).await,
             2 => two_of_three(&form(mode, 3).await).await,
             3 => sole_member(&form(mode, 1).await).await,
@@ -390,12 +390,6 @@ async fn with_authentication(group: &Group, own: usize) {
         group.until_healthy().await;
     }
     assert_eq!(list(), before);
-}
-
-async fn old_version(group: &Group, own: usize) {
-    group.lose(own, Loss::Corrupt);
-    group.start(own);
-    expect_refusal(group, own, "requires cluster version 6").await;
 }
 
 #[test]

@@ -2,15 +2,12 @@
 
 use std::process::Command;
 use std::time::Duration;
-use synod_operator::ScopedCluster;
 
-use bytes::Bytes;
 use futures::stream;
-use prost::Message;
 use serde_json::json;
+use synod_client::Consistency;
 use synod_client::rights::{ROOT, RightsChange};
-use synod_client::{Consistency, LearnerId};
-use synod_gateway::api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, Member};
+use synod_gateway::api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
 use synod_tests::DEADLINE;
 
