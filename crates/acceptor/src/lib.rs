@@ -9,7 +9,6 @@ mod chunks;
 mod config;
 mod corruption;
 #[cfg(feature = "daemon")]
-#[doc(hidden)]
 pub mod daemon;
 mod disk_positions;
 pub mod durable;

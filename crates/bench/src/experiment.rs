@@ -24,7 +24,6 @@ pub mod learner_join;
 pub mod noisy_neighbour;
 pub mod overload;
 pub mod reconfiguration;
-#[doc(hidden)]
 pub mod request_cost;
 pub mod throughput;
 

@@ -36,7 +36,6 @@ pub fn admits(connection: &impl AsRawFd) -> bool {
 ///
 /// A `synod-server` uses this for the port to which other members connect. They can then still
 /// connect when the clients of the server's gateway have taken all unreserved descriptors.
-#[doc(hidden)]
 pub fn admits_beside_gateway(connection: &impl AsRawFd) -> bool {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     u64::from(connection.as_raw_fd().unsigned_abs()) < connection_limit().midpoint(limit)

@@ -16,15 +16,12 @@ pub mod host_check;
 mod line_queue;
 pub mod local_cluster;
 pub mod log;
-#[doc(hidden)]
 pub mod memory;
 mod metrics;
 #[cfg(unix)]
 mod notify;
-#[doc(hidden)]
 pub mod request_log;
 mod shutdown;
-#[doc(hidden)]
 pub mod stopped_cluster;
 
 use std::error::Error;
@@ -36,14 +33,12 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::SubscriberBuilder;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
 
-#[doc(hidden)]
 pub use cluster_source::{ClusterSource, ConflictingFlags};
 use log::Log;
 pub use metrics::MetricsPage;
 #[cfg(unix)]
 pub use notify::{ready, still_starting};
 #[cfg(unix)]
-#[doc(hidden)]
 pub use shutdown::ignore_hangups;
 pub use shutdown::{Shutdown, on_end_of_input};
 

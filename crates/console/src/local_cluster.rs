@@ -16,7 +16,6 @@ use std::time::Duration;
 /// The name of the cluster file in a local cluster's directory.
 pub const FILE: &str = "cluster.toml";
 /// The path of the example cluster file, relative to the root of Synod's repository.
-#[doc(hidden)]
 pub const EXAMPLE: &str = "deploy/local.toml";
 
 /// The directory of the cluster that `up` creates, or that `up --dev` creates if `is_dev` is set.
@@ -28,7 +27,6 @@ pub fn directory(is_dev: bool) -> Option<PathBuf> {
 }
 
 /// The directory of the local cluster that `synod-server` creates.
-#[doc(hidden)]
 pub fn server_directory() -> Option<PathBuf> {
     Some(directory(false)?.join("server"))
 }
@@ -69,14 +67,12 @@ pub fn find() -> Option<PathBuf> {
 }
 
 /// The root of the clone of Synod's repository that contains the working directory.
-#[doc(hidden)]
 pub fn surrounding_clone() -> Option<PathBuf> {
     let here = std::env::current_dir().ok()?;
     here.ancestors().find(|directory| directory.join(EXAMPLE).is_file()).map(PathBuf::from)
 }
 
 /// Whether any process holds a [`claim`] on the directory.
-#[doc(hidden)]
 pub fn is_running(directory: &Path) -> bool {
     File::open(directory).is_ok_and(|open| matches!(open.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }

@@ -37,7 +37,6 @@ static STYLE: OnceLock<Style> = OnceLock::new();
 type Destination = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
 
 /// What the lines of a server's log look like.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
     /// Time, level and message.
@@ -94,7 +93,6 @@ pub fn detach() {
 
 /// Lets a thread write the lines of [`println!`](crate::println), for a program whose standard
 /// output carries messages instead of data. Call [`flush`] before the end.
-#[doc(hidden)]
 pub fn detach_stdout() {
     let write = |line: &[u8]| io::stdout().write_all(line).is_ok();
     let report_loss =
@@ -108,7 +106,6 @@ pub fn detach_stdout() {
 }
 
 /// Begins a server's log, unless this process has a subscriber already.
-#[doc(hidden)]
 pub fn begin(style: Style, filter: EnvFilter) {
     detach();
 
@@ -160,7 +157,6 @@ fn log_exit(text: &str) {
 }
 
 /// Passes each line of a detached log to `destination`, and not to standard error.
-#[doc(hidden)]
 pub fn redirect(destination: Destination) {
     *NEW_DESTINATION.lock().unwrap_or_else(PoisonError::into_inner) = Some(destination);
     IS_REDIRECTED.store(true, Ordering::Relaxed);

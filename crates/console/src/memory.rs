@@ -84,7 +84,6 @@ impl MemoryGauge {
 
     /// Returns the resident memory. Unlike an rlimit, it doesn't count the memory that the
     /// allocator has returned to the kernel and can use again.
-    #[doc(hidden)]
     pub fn resident_bytes(&self) -> u64 {
         #[cfg(target_os = "linux")]
         if let Some(system) = &self.system {
@@ -94,7 +93,6 @@ impl MemoryGauge {
     }
 
     /// Tells [`release_freed_memory`](Self::release_freed_memory) that something waits for it.
-    #[doc(hidden)]
     pub fn hasten_release(&self) {
         #[cfg(all(target_os = "linux", target_env = "gnu"))]
         trimming::hasten();
@@ -102,7 +100,6 @@ impl MemoryGauge {
 
     /// Makes glibc's allocator return freed memory to the kernel whenever the process is close to
     /// its limit, until the future is dropped. Returns at once if there is nothing to measure.
-    #[doc(hidden)]
     pub async fn release_freed_memory(self) {
         #[cfg(all(target_os = "linux", target_env = "gnu"))]
         if self.system.is_some() {

@@ -143,7 +143,6 @@ impl MetricsPage {
 
     /// Adds all samples of `other` to this page. If `node` is given, each added sample gets it as
     /// its `node` label, unless the sample already has that label.
-    #[doc(hidden)]
     pub fn merge(&mut self, other: MetricsPage, node: Option<&str>) {
         for mut family in other.families {
             for metric in family.mut_metric() {

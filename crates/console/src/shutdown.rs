@@ -59,7 +59,6 @@ impl Shutdown {
     }
 
     /// Waits for the next shutdown request, and returns a description of its cause for the log.
-    #[doc(hidden)]
     pub async fn next_cause(&mut self) -> &'static str {
         tokio::select! {
             _ = self.interrupt.recv() => "received SIGINT (Ctrl-C)",

@@ -36,7 +36,6 @@ pub struct RoleReport {
     /// The rosters that the role knows.
     pub rosters: Rosters,
     /// The time that slow disks add to a quorum's votes. Proposers and learners report this.
-    #[doc(hidden)]
     pub disk_delay: Duration,
     /// The duration of a sync at each acceptor that has reported a slow disk.
     pub slow_syncs: BTreeMap<NodeId, Duration>,
@@ -270,7 +269,6 @@ impl Condition {
     }
 
     /// The time that slow disks add to a quorum's votes.
-    #[doc(hidden)]
     pub fn disk_delay(&self) -> Duration {
         self.disk_delay
     }

@@ -198,7 +198,6 @@ impl Arguments {
     /// Lets the running daemon repeat the checks of [`Arguments::load`], until the result is
     /// dropped. Returns `None` if the cluster file isn't a regular file, because a pipe can't be
     /// read again.
-    #[doc(hidden)]
     #[must_use]
     pub fn register_check(&self, kind: RoleKind, known: &BTreeSet<String>) -> Option<Arc<StartupCheck>> {
         let (overrides, _) = tuning_overrides(&self.set, known, std::env::vars_os()).ok()?;
@@ -255,7 +254,6 @@ impl Arguments {
 
 /// The environment variable that sets the number of a gateway's worker threads. The gateway reads
 /// it itself.
-#[doc(hidden)]
 pub const GATEWAY_THREADS_VARIABLE: &str = "SYNOD_GATEWAY_THREADS";
 
 /// The environment variable that allows a data directory on any tmpfs.

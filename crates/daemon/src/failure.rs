@@ -41,7 +41,6 @@ impl Failure {
     }
 
     /// The failure of a process that ends with this halt of its role.
-    #[doc(hidden)]
     pub fn of_halt(halt: &Halt, deployment: Deployment) -> Failure {
         let text = halt.worded(deployment);
         match halt.cause {
@@ -61,14 +60,12 @@ impl Failure {
     }
 }
 
-#[doc(hidden)]
 impl From<Halt> for Failure {
     fn from(halt: Halt) -> Self {
         Failure::of_halt(&halt, Deployment::Daemons)
     }
 }
 
-#[doc(hidden)]
 impl From<Failure> for Halt {
     fn from(failure: Failure) -> Self {
         match failure {

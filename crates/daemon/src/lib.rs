@@ -58,39 +58,22 @@ mod startup_check;
 mod transport;
 mod verdict;
 
-#[doc(hidden)]
 pub use condition::{Condition, RoleReport};
-pub use config::{Arguments, ConfigError, LogFormat, RoleKind};
-#[doc(hidden)]
-pub use config::{GATEWAY_THREADS_VARIABLE, tuning_overrides};
+pub use config::{Arguments, ConfigError, GATEWAY_THREADS_VARIABLE, LogFormat, RoleKind, tuning_overrides};
 pub use data_dir::cluster_version::CLUSTER_VERSION_FILE;
-#[doc(hidden)]
 pub use data_dir::cluster_version::read as recorded_cluster_version;
-#[doc(hidden)]
 pub use data_dir::tmpfs::refuse_tmpfs;
 pub use embedded::serve;
 pub use failure::Failure;
-#[doc(hidden)]
 pub use gate::{Access, Caller, Gate};
-pub use logging::READY;
-#[doc(hidden)]
-pub use logging::begin_gateway_log;
-#[doc(hidden)]
+pub use logging::{READY, begin_gateway_log};
 pub use memory::{fit_to_memory, memory_gauge, response_budget_bytes};
-#[doc(hidden)]
 pub use probes::Probes;
-#[doc(hidden)]
 pub use role_set::{RolePort, RoleSet, RoleStop};
-#[doc(hidden)]
 pub use scrubber::find_corrupt_files;
-#[doc(hidden)]
 pub use service::Service;
-pub use setup::{Setup, main};
-#[doc(hidden)]
-pub use setup::{begin_server, inherited_umask, warn_of_settings};
-#[doc(hidden)]
+pub use setup::{Setup, begin_server, inherited_umask, main, warn_of_settings};
 pub use startup_check::{Checked, NextStart, StartupCheck, check_bindable};
-#[doc(hidden)]
 pub use synod_link::host;
 pub use synod_process::Maintenance;
 

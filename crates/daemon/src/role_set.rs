@@ -236,7 +236,6 @@ impl RoleSet {
     }
 
     /// Adds a corrupt file that the server has found to the status and the metrics of `node`.
-    #[doc(hidden)]
     pub fn report_corruption(&self, node: NodeId, file: String) {
         if let Some(handle) = self.handles.get(&node) {
             handle.scrubs.record_corruption(file);

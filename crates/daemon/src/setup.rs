@@ -187,7 +187,6 @@ pub fn warn_of_settings(cluster: &Cluster, unknown: &[String]) {
 
 impl Setup {
     /// The configuration of a role inside another program, for [`Service::serve`].
-    #[doc(hidden)]
     pub fn embedded(node: NodeId, cluster: Cluster, listen: String) -> Setup {
         let id = match node {
             NodeId::Acceptor(id) => id.0,
@@ -223,7 +222,6 @@ impl Setup {
     }
 
     /// Like [`Setup::open_data`], with an error that a server can word for its deployment.
-    #[doc(hidden)]
     pub fn recover<T, E: Into<ClassifiedError>>(
         self,
         path: &Path,
@@ -243,7 +241,6 @@ impl Setup {
     }
 
     /// Has the status and the metrics report a file that the start has found corrupt.
-    #[doc(hidden)]
     pub fn report_corruption(&self, file: String) {
         self.scrubs.record_corruption(file);
     }
@@ -270,7 +267,6 @@ impl Setup {
     }
 
     /// Joins a role and its storage with this configuration.
-    #[doc(hidden)]
     pub fn service<R, S>(self, role: R, storage: S) -> Service
     where
         R: Role<Message: Payload + Summarize + Send, Record: Send, Timer: Send> + Send + 'static,
@@ -300,7 +296,6 @@ impl Setup {
     }
 
     /// Like [`Setup::run`], for a service that was made from a clone of this.
-    #[doc(hidden)]
     pub fn run_service(self, service: Service) -> Result<(), Failure> {
         let loading = self.loading.lock().ok().and_then(|mut loading| loading.take());
         let (runtime, listener) = loading

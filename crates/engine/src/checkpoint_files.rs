@@ -285,7 +285,6 @@ impl<D: Disk> CheckpointFiles<D> {
     }
 
     /// The handle through which a scrub (a background check for corruption) finds these files.
-    #[doc(hidden)]
     pub fn integrity(&self) -> Box<dyn Integrity> {
         Box::new(self.integrity.clone())
     }

@@ -50,12 +50,10 @@ pub trait CheckpointWriter {
     /// Makes [`CheckpointWriter::tidy`] reconsider the compactions that it has postponed. They are
     /// run if little was written since the previous call of this method. Call this a few times a
     /// minute.
-    #[doc(hidden)]
     fn request_review(&mut self) {}
 
     /// Makes [`CheckpointWriter::tidy`] reclaim the space of old records immediately. Afterwards,
     /// `_reply` receives whether the disk had enough free space for that. If there is nothing to
     /// do, `_reply` is dropped instead.
-    #[doc(hidden)]
     fn request_defragmentation(&mut self, _reply: Sender<bool>) {}
 }

@@ -300,7 +300,6 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     }
 
     /// Lowers the limit on pending pages, if the process has little memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn fitted_to(self, memory_bytes: u64) -> HistoryFiles<D> {
         HistoryFiles {
@@ -365,7 +364,6 @@ impl<D: Disk + Clone> HistoryFiles<D> {
 
 impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
     /// Lists the segments for a scrub to check. Each is checked up to the last page written so far.
-    #[doc(hidden)]
     pub fn scrub_targets(&self) -> Vec<ScrubTarget> {
         let mut file_set = lock(&self.file_set);
         file_set.scrubbed = file_set.files.iter().map(|file| file.number).collect();
@@ -378,7 +376,6 @@ impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
     /// Drops the corrupt segment `name` and all older ones, because the history must have no gaps.
     /// The dropped pages may later be fetched from a peer. Returns false if the segment isn't in
     /// use.
-    #[doc(hidden)]
     pub fn on_corrupt_file(&self, name: &str) -> bool {
         let mut file_set = lock(&self.file_set);
         let mut numbers = file_set.files.iter().map(|file| file.number);
@@ -393,7 +390,6 @@ impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
     }
 
     /// The files that reads have found corrupt since the last call. They are no longer used.
-    #[doc(hidden)]
     pub fn take_corrupt_files(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.file_set).unreported).into_iter().collect()
     }

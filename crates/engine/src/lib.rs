@@ -15,11 +15,9 @@
 
 pub mod checkpoint_files;
 mod checkpoint_writer;
-#[doc(hidden)]
 pub mod conversion;
 mod data_dir;
 pub mod history;
-#[doc(hidden)]
 pub mod integrity;
 pub mod lsm;
 

@@ -9,9 +9,9 @@ use futures::future::BoxFuture;
 use synod_link::MissingHosts;
 pub use synod_member::composition::{Engine, Stop, check_port, is_own_address, run_program, stop_request};
 use synod_member::from_file;
-pub use synod_member::from_file::{Directories, HostRoles, RoleFinder, RolePlan, Selection};
-#[doc(hidden)]
-pub use synod_member::from_file::{ServerFlags, check_roles, plaintext_address};
+pub use synod_member::from_file::{
+    Directories, HostRoles, RoleFinder, RolePlan, Selection, ServerFlags, check_roles, plaintext_address,
+};
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
 use synod_member::member_list::Entry;
 use synod_protocol::Cluster;
@@ -44,7 +44,6 @@ impl ServerPlan {
     ///
     /// # Errors
     /// If it names none of them, or isn't meant for a server.
-    #[doc(hidden)]
     pub fn check_advertised_hosts(&self) -> Result<()> {
         let Some(gateway) = &self.gateway else { return Ok(()) };
         if !gateway.starts_with("http://") {

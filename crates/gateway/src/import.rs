@@ -36,7 +36,6 @@ use crate::membership::discover_etcd_cluster_id;
 use access::AccessCheck;
 use attachments::Attachments;
 use baseline::{Baseline, Start};
-#[doc(hidden)]
 pub use compare::compare;
 use compare::compare_keys;
 use copy::Overwrite;
@@ -241,7 +240,6 @@ impl Import {
     }
 
     /// Whether [`Import::run_until`] has ended with a complete copy.
-    #[doc(hidden)]
     pub fn is_complete(&self) -> bool {
         self.is_complete
     }
@@ -269,7 +267,6 @@ impl Import {
     ///
     /// # Errors
     /// As [`Import::run`].
-    #[doc(hidden)]
     pub async fn run_until(&mut self, stop: impl Future<Output = ()>) -> Result<()> {
         let signals = Signals::default();
         let leases = Arc::clone(&self.leases);

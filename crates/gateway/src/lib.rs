@@ -20,7 +20,6 @@ mod audit;
 mod auth;
 mod authentication;
 mod cluster;
-#[doc(hidden)]
 pub mod composition;
 mod context;
 mod convert;
@@ -32,7 +31,6 @@ mod grpc;
 pub mod import;
 mod kv;
 mod lease;
-#[doc(hidden)]
 pub mod like_etcd;
 mod limits;
 mod list_keeper;
@@ -50,9 +48,7 @@ mod util;
 mod version;
 mod watch;
 
-#[doc(hidden)]
 pub use server::authority::filter_authorities;
-#[doc(hidden)]
 pub use server::bare::serve_bare;
 pub use server::{ListenConfig, Server, ready_message};
 pub use version::VERSION;

@@ -204,7 +204,6 @@ impl Server {
 
     /// Returns this server's [`ready_message`]. If a port uses TLS, the message also names the
     /// flags that etcdctl needs.
-    #[doc(hidden)]
     pub fn invitation(&self) -> String {
         let hint =
             if self.has_tls { "   # for TLS, add --cacert, and a client's --cert and --key" } else { "" };

@@ -20,7 +20,6 @@ pub mod read_only;
 mod ancestors;
 mod direct;
 
-#[doc(hidden)]
 pub use ancestors::Ancestors;
 use direct::{Direct, Support};
 
@@ -29,7 +28,6 @@ pub const LOCK: &str = "LOCK";
 
 /// A file that is unlocked when this is dropped. Closing it isn't enough: a child process that
 /// another thread starts shares the lock until it has executed its program.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct LockedFile(pub File);
 
@@ -78,7 +76,6 @@ impl Directory {
     }
 
     /// Another handle. The directory stays locked until all are dropped.
-    #[doc(hidden)]
     #[must_use]
     pub fn share(&self) -> Directory {
         Directory {
@@ -91,7 +88,6 @@ impl Directory {
     }
 
     /// Whether there is another handle.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_shared(&self) -> bool {
         Arc::strong_count(&self.lock) > 1
@@ -124,7 +120,6 @@ impl Directory {
     }
 
     /// Fails if the path no longer leads to the locked directory.
-    #[doc(hidden)]
     pub fn check_not_replaced(&self) -> io::Result<()> {
         let is_in_place = match (fs::metadata(&self.path), self.handle.0.metadata()) {
             (Ok(found), Ok(locked)) => (found.dev(), found.ino()) == (locked.dev(), locked.ino()),
@@ -167,7 +162,6 @@ pub fn replace_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<
 }
 
 /// Who may read a file.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub enum Readers {
     /// Only its owner.
@@ -180,7 +174,6 @@ pub enum Readers {
 ///
 /// # Errors
 /// The same.
-#[doc(hidden)]
 pub fn replace(path: &Path, content: &[u8], readers: Readers) -> io::Result<()> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".new");

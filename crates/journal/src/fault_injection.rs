@@ -115,21 +115,18 @@ impl FaultyDisk<directory::Directory> {
 
     /// Another handle to the directory. The new handle injects no faults, and sees only synced
     /// data.
-    #[doc(hidden)]
     #[must_use]
     pub fn share(&self) -> Self {
         FaultyDisk { disk: self.disk.share(), unsynced: None }
     }
 
     /// Whether another handle to the directory exists.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_shared(&self) -> bool {
         self.disk.is_shared()
     }
 
     /// See [`directory::Directory::check_not_replaced`].
-    #[doc(hidden)]
     pub fn check_not_replaced(&self) -> Result<()> {
         self.disk.check_not_replaced()
     }

@@ -382,7 +382,6 @@ impl<D: Disk> Journal<D> {
 }
 
 /// What a caller needs to find a corrupt segment, and to get rid of it.
-#[doc(hidden)]
 impl<D: Disk> Journal<D> {
     /// The segments that a recovery would read, oldest first.
     #[must_use]

@@ -87,6 +87,5 @@ pub use journal::Journal;
 pub use options::Options;
 pub use preallocation::Preparation;
 pub use recovery::{Recovery, ReplayResult, Replayed, Summary, TornTail};
-#[doc(hidden)]
 pub use scrub::SegmentExtent;
 pub use segment_reader::BatchLocation;

@@ -114,7 +114,6 @@ impl<S: Storage> Learner<S> {
 
     /// Lets this learner fetch missing history from its peers, and serve its own history to them.
     /// Call this after [`Learner::keep_history_on`].
-    #[doc(hidden)]
     pub fn enable_backfill(&mut self) {
         self.history.enable_backfill(&mut self.state);
     }
@@ -241,7 +240,6 @@ impl<S: Storage> Learner<S> {
 
     /// Makes a new learner pause its download of the state only while clients are writing, so that
     /// it joins a quiet cluster at full speed.
-    #[doc(hidden)]
     pub fn join_by_load(&mut self) {
         self.snapshot_receiver.follow_load();
     }

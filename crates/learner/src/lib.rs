@@ -20,7 +20,6 @@ mod apply;
 mod checkpoint;
 mod config;
 #[cfg(feature = "daemon")]
-#[doc(hidden)]
 pub mod daemon;
 mod disk_full;
 mod divergence;

@@ -239,7 +239,6 @@ impl Affiliation {
 
     /// Explains why the client hasn't used a member that has already answered. Returns `None`
     /// unless a survey is still choosing the client's first cluster.
-    #[doc(hidden)]
     pub fn pending_choice(&self) -> Option<String> {
         let state = self.state();
         let member = state.surveyed?;

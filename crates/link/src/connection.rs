@@ -46,13 +46,11 @@ pub struct Link {
 impl Link {
     /// The identity under which the peer's permissions are checked: a user, or an unauthenticated
     /// client. `None` if the peer may do anything.
-    #[doc(hidden)]
     pub fn actor(&self) -> Option<Actor> {
         if self.reader.is_anonymous { Some(Actor::Nobody) } else { self.user.clone().map(Actor::User) }
     }
 
     /// The peer's cluster, if the peer named one in the handshake.
-    #[doc(hidden)]
     pub fn profile(&self) -> Option<Profile> {
         self.reader.introduction().and_then(Introduction::profile).or(self
             .hello
@@ -187,7 +185,6 @@ impl FrameReader {
 
     /// The peer's description of its cluster, from the handshake. Clients and older releases send
     /// none.
-    #[doc(hidden)]
     pub fn introduction(&self) -> Option<&Introduction> {
         self.introduction.as_deref()
     }

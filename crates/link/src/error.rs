@@ -69,13 +69,11 @@ pub(crate) struct HttpReply;
 
 impl LinkError {
     /// Whether the other side has replied in HTTP, as a gateway does.
-    #[doc(hidden)]
     pub fn is_http_reply(&self) -> bool {
         matches!(self, LinkError::Io(error) if error.get_ref().is_some_and(|cause| cause.is::<HttpReply>()))
     }
 
     /// Whether the connection was accepted, but the TLS handshake failed.
-    #[doc(hidden)]
     pub fn is_tls_failure(&self) -> bool {
         match self {
             LinkError::Refused(HandshakeRefusal::Certificate { .. }) => true,
@@ -87,7 +85,6 @@ impl LinkError {
     /// If a peer was refused because it runs on a host that the roster doesn't list
     /// (`UnlistedHost`), returns the peer's hello and its description of its cluster. `None` for
     /// any other error.
-    #[doc(hidden)]
     pub fn hello_of_unlisted_host(&self) -> Option<(&Hello, Option<&Introduction>)> {
         let LinkError::Io(error) = self else { return None };
         error
@@ -99,7 +96,6 @@ impl LinkError {
     /// Whether the error will persist even if the client waits. This is [`LinkError::is_mismatch`],
     /// except that finding the wrong member at an address doesn't count. That may fix itself,
     /// because host names resolve to their former hosts for a while after a restart.
-    #[doc(hidden)]
     pub fn is_lasting(&self) -> bool {
         self.is_mismatch() && !matches!(self, LinkError::Refused(HandshakeRefusal::WrongAddress { .. }))
     }

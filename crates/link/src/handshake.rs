@@ -274,37 +274,31 @@ async fn accept_local(cluster: &Cluster, halves: (Reader, Outgoing)) -> Result<A
 
 impl PendingLink {
     /// What the peer has said of its cluster, once it has greeted.
-    #[doc(hidden)]
     pub fn introduction(&self) -> Option<&Introduction> {
         self.reader.introduction()
     }
 
     /// What the caller has shown.
-    #[doc(hidden)]
     pub fn evidence(&self) -> &Evidence {
         &self.evidence
     }
 
     /// Leaves the caller only the rights of a client that hasn't logged in.
-    #[doc(hidden)]
     pub fn set_anonymous(&mut self) {
         self.reader.set_anonymous();
     }
 
     /// Lets [`PendingLink::reply_introduced`] tell these facts.
-    #[doc(hidden)]
     pub fn tell(&mut self, facts: PublicFacts) {
         self.own_facts = Some(facts);
     }
 
     /// What has followed the peer's greeting.
-    #[doc(hidden)]
     pub fn trailer(&self) -> Option<&Trailer> {
         self.trailer.as_ref()
     }
 
     /// Like [`PendingLink::reply`], with a daemon's introduction.
-    #[doc(hidden)]
     pub async fn reply_introduced(
         mut self,
         greeting: &Greeting,

@@ -195,7 +195,6 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 /// of them may be in a TLS handshake. The TLS library may abort the process if a handshake is still
 /// running after the library's exit handlers have run. The wait is brief, so that a terminal read
 /// or a stuck disk can't make the exit hang.
-#[doc(hidden)]
 pub fn shut_down(runtime: tokio::runtime::Runtime) {
     runtime.shutdown_timeout(Duration::from_millis(250));
 }
@@ -324,25 +323,21 @@ impl Host {
 
     /// Sets the duration of each disk sync of this host's acceptor, including a sync that is in
     /// progress.
-    #[doc(hidden)]
     pub fn set_sync_time(&self, time: Duration) {
         with_world(|world| world.sync_times.insert(self.address, time)).expect(NOT_VIRTUAL);
     }
 
     /// The duration of a disk sync of this host's acceptor.
-    #[doc(hidden)]
     pub fn sync_time(&self) -> Duration {
         with_world(|world| world.sync_times.get(&self.address).copied()).flatten().unwrap_or_default()
     }
 
     /// Makes `name` resolve to this host.
-    #[doc(hidden)]
     pub fn add_name(&self, name: &str) {
         with_world(|world| world.names.insert(name.into(), self.address)).expect(NOT_VIRTUAL);
     }
 
     /// Makes this host fail to resolve `names`. This replaces any earlier set of failing names.
-    #[doc(hidden)]
     pub fn set_failing_names(&self, names: BTreeSet<String>) {
         with_world(|world| world.failing_names.insert(self.address, names)).expect(NOT_VIRTUAL);
     }

@@ -91,7 +91,6 @@ impl Listener {
     }
 
     /// Like [`Listener::accept`], but also works on a virtual host.
-    #[doc(hidden)]
     pub async fn accept_socket(&mut self) -> io::Result<(Socket, SocketAddr)> {
         let Some(listener) = &mut self.in_memory else {
             return self.accept().await.map(|(stream, peer)| (Socket::Tcp(stream), peer));

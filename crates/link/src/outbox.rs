@@ -74,7 +74,6 @@ impl Outbox {
     }
 
     /// Whether the peer runs in this process, and so shares its memory.
-    #[doc(hidden)]
     pub fn is_in_process(&self) -> bool {
         self.half.is_pipe()
     }
@@ -126,7 +125,6 @@ impl Outbox {
     }
 
     /// Adds a daemon's greeting and its introduction.
-    #[doc(hidden)]
     pub fn push_introduced(&mut self, greeting: &Greeting, introduction: &synod_protocol::Introduction) {
         let start = self.heads.len();
         wire::encode_greeting(greeting, &mut self.heads);

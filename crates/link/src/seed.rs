@@ -51,7 +51,6 @@ pub async fn describe_cluster(
 /// Like [`describe_cluster`], but calls `on_roster` as soon as `address` has sent the roster. Any
 /// later error comes from a member of that roster. The returned `Cluster` isn't tied to a cluster
 /// ID: that ID is in the returned `Profile`.
-#[doc(hidden)]
 pub async fn describe_cluster_observed(
     address: &str,
     protection: &Protection,

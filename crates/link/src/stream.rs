@@ -210,7 +210,6 @@ impl Reader {
     }
 
     /// The way in which the client of a gateway has got in.
-    #[doc(hidden)]
     pub fn client_identity(&self, cluster: &Cluster) -> ClientIdentity {
         let Some(tls) = self.tls() else { return ClientIdentity::NoCertificate };
         ClientIdentity::of(lock(tls).peer_certificates().unwrap_or_default(), cluster)

@@ -25,7 +25,6 @@ use crate::composition::{
 use crate::gateway::{ClientPorts, Gateway};
 use crate::healing::Healer;
 use crate::like_etcd::Started;
-#[doc(hidden)]
 pub use check::{ServerFlags, check_roles, plaintext_address};
 pub use role_finder::{Directories, HostRoles, RoleFinder};
 pub use selection::Selection;

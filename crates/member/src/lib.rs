@@ -27,22 +27,14 @@
 //! | seed | Another member in `--initial-cluster`, which is asked for the running cluster. |
 //! | load | Filling a new cluster from a snapshot, or from old data with `--force-new-cluster`. |
 
-#[doc(hidden)]
 pub mod composition;
-#[doc(hidden)]
 pub mod driver;
-#[doc(hidden)]
 pub mod from_file;
-#[doc(hidden)]
 pub mod gateway;
 mod healing;
-#[doc(hidden)]
 pub mod like_etcd;
 mod machine;
-#[doc(hidden)]
 pub mod member_list;
-#[doc(hidden)]
 pub mod port;
-#[doc(hidden)]
 pub mod syntax;
 mod wait;

@@ -38,11 +38,8 @@ use crate::source::{DISCOVERY_TIMEOUT, Source};
 use crate::waiter::Waiter;
 use files::Files;
 use history_stream::HistoryStream;
-#[doc(hidden)]
 pub use keyless::KeylessState;
-#[doc(hidden)]
-pub use recovery::exact_moment;
-pub use recovery::{RecoveryWindow, is_archive, key_history, recover_to, salvage, verify};
+pub use recovery::{RecoveryWindow, exact_moment, is_archive, key_history, recover_to, salvage, verify};
 
 /// Time between two polls for new changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -35,20 +35,13 @@ use crate::rpc::RpcError;
 use crate::scoped_cluster::ScopedCluster;
 use crate::source::{Source, describe_lag};
 use crate::waiter::Waiter;
-#[doc(hidden)]
 pub use etcd_members::etcd_members;
 pub use etcd_snapshot::Flaw;
-#[doc(hidden)]
 pub use gateway_facts::GatewayFacts;
-pub use reader::{ReadError, Reader, Verified, verify};
-#[doc(hidden)]
-pub use reader::{Unpacked, spool};
+pub use reader::{ReadError, Reader, Unpacked, Verified, spool, verify};
 use snapshot_transfer::{ChunkReply, SnapshotTransfer};
-#[doc(hidden)]
 pub use state_at_slot::{StateAtSlot, StateFetch, StateFetchError};
-pub use target::Target;
-#[doc(hidden)]
-pub use target::sync_directory;
+pub use target::{Target, sync_directory};
 
 /// How many snapshots are tried before a backup gives up.
 const MAX_ATTEMPTS: u32 = 5;

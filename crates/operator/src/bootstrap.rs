@@ -33,7 +33,6 @@ pub use crate::membership::AcceptorList;
 use crate::poller::wait_until_listening;
 use crate::rpc::{Connection, RpcError};
 use crate::scoped_cluster::ScopedCluster;
-#[doc(hidden)]
 pub use unattended::UnattendedFormation;
 
 /// Timeout for one acceptor's reply to one step.
@@ -218,7 +217,6 @@ pub async fn form(
 /// The earlier clusters from which a new cluster descends. They are recorded in the new cluster's
 /// roster, so that old members can tell whether they must stop, and clients whether they may switch
 /// to the new cluster.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Descent {
     /// The cluster whose members stop when they contact the new cluster.

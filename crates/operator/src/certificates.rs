@@ -187,7 +187,6 @@ fn with_service_aliases(host: &str) -> Vec<String> {
 
 /// The hosts in the directory's certificate for gateways that the cluster file doesn't list. Empty
 /// if the certificate belongs to another cluster.
-#[doc(hidden)]
 pub fn unlisted_hosts(cluster: &Cluster, directory: &Path) -> Vec<String> {
     let listed = gateway_names(cluster);
     let mut names =
@@ -203,7 +202,6 @@ pub fn unlisted_hosts(cluster: &Cluster, directory: &Path) -> Vec<String> {
 }
 
 /// The name in the directory's certificate for clients, if that is another cluster's.
-#[doc(hidden)]
 pub fn foreign_name(cluster: &Cluster, directory: &Path) -> Option<String> {
     let (mut names, _) = inspect::names_and_expiry(&directory.join(CLIENT))?;
     if names.contains(&certified_name(&holder(ClientId(0).into()), &cluster.name)) {

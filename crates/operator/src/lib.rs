@@ -47,19 +47,14 @@ pub mod text;
 mod upgrade;
 mod waiter;
 
-#[doc(hidden)]
 pub use defragment::{DefragmentError, defragment};
 pub use divergence::{Divergence, DivergenceError, divergence, trust};
 pub use handover::{MoveError, current_leader, move_leader};
 pub use placement::{PlaceError, SiteTolerance, edit_placement, place, placement};
 pub use poller::{PollHandler, StatusPoller};
-#[doc(hidden)]
 pub use redundancy::{NotRedundant, wait_for_redundancy};
-#[doc(hidden)]
 pub use report::{Level, LogReport, Report};
-#[doc(hidden)]
 pub use scoped_cluster::ScopedCluster;
-#[doc(hidden)]
 pub use scrub::{NothingToScrub, Scrubbed, scrub};
 pub use status::diagnosis::{Diagnosis, Finding};
 pub use status::versions::{Loading, Overview, Versions, gateway_card, overview};

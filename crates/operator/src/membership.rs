@@ -19,15 +19,11 @@ use tokio::time::Instant;
 use crate::rpc::RpcError;
 use crate::scoped_cluster::ScopedCluster;
 pub use edit::{AcceptorList, Edit, EditError, MemberAddress, next_roster, parse_node};
-#[doc(hidden)]
 pub use gateways::{current_gateways, gateway_address};
-#[doc(hidden)]
 pub use last_history::{LastHistory, wait_for_backfill};
-#[doc(hidden)]
 pub use lost_host::{HostError, HostReplacement};
 pub(crate) use reconfiguration::amend_roster;
 pub use reconfiguration::{copy_at_new_address, reconfigure};
-#[doc(hidden)]
 pub use self_replacement::{Confirmation, Obstacle};
 
 /// Timeout for one reply.

@@ -31,9 +31,7 @@ use crate::scoped_cluster::ScopedCluster;
 use crate::status::versions::Inventory;
 pub use dashboard::*;
 pub use description::format_milliseconds;
-#[doc(hidden)]
 pub use partitions::PartitionSpan;
-#[doc(hidden)]
 pub use resources::Resources;
 use samples::{PollError, PollResult, Sample, Samples};
 
@@ -79,19 +77,16 @@ impl Monitor {
     /// cluster. So a request that uses it goes to the same cluster as the polls, even if several
     /// clusters answer at the same addresses. Like any client, the monitor may move to a cluster
     /// that has replaced its own.
-    #[doc(hidden)]
     pub fn polled(&self) -> &Cluster {
         &self.shared.cluster
     }
 
     /// The network partitions of the last five minutes, oldest first.
-    #[doc(hidden)]
     pub fn partitions(&self) -> Vec<PartitionSpan> {
         self.shared.samples().partitions.spans(self.shared.now_ms())
     }
 
     /// The current use of quota, disk and memory.
-    #[doc(hidden)]
     pub fn resources(&self) -> Resources {
         Resources::of(&self.shared.samples())
     }

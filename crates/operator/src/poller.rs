@@ -81,7 +81,6 @@ impl<'a> StatusPoller<'a> {
     /// `clusters` is a new member list, of which `is_polled` selects the members to poll. A process
     /// keeps its connection as long as its address stays the same. When a process leaves the list,
     /// the handler gets [`RpcError::Closed`] for it.
-    #[doc(hidden)]
     pub async fn follow(
         clusters: impl Stream<Item = ScopedCluster>,
         is_polled: impl Fn(NodeId) -> bool,

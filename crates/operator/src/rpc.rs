@@ -182,7 +182,6 @@ impl Connection {
     }
 
     /// Requests the process's release and cluster version.
-    #[doc(hidden)]
     pub async fn versions(&mut self) -> Result<VersionReport, RpcError> {
         Ok(self.versions_and_stall().await?.0)
     }
@@ -222,7 +221,6 @@ impl Connection {
     /// Sends the process additional addresses at which it may find these members, and waits until
     /// it has received them. This is for members that have moved while no quorum can record their
     /// new addresses.
-    #[doc(hidden)]
     pub async fn expect_at(&mut self, places: &[(NodeId, String)]) -> Result<(), RpcError> {
         for (node, address) in places {
             self.push_control(&Control::AlsoAt(*node, address.clone()));
@@ -319,7 +317,6 @@ impl Connection {
 
     /// The ID of the process's cluster, with the other details that the process gave about that
     /// cluster in the handshake.
-    #[doc(hidden)]
     pub fn profile(&self) -> Option<Profile> {
         self.link.profile()
     }

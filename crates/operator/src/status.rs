@@ -37,19 +37,15 @@ use tokio::time::Instant;
 use crate::membership;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
-#[doc(hidden)]
 pub use assessment::{Assessment, Spare};
 use belonging::Belonging;
 use diagnosis::Diagnosis;
 pub(crate) use facts::Background;
-#[doc(hidden)]
 pub use facts::Facts;
 pub use health::Health;
-#[doc(hidden)]
 pub use member_list::quota_of_flags;
 use problem::embedded;
 pub(crate) use problem::join_names;
-#[doc(hidden)]
 pub use problem::{Impact, Problem, ProblemKind};
 pub use table::quota_usage;
 pub(crate) use tolerance::CAUGHT_UP_SLOTS;

@@ -80,7 +80,6 @@ impl<R: Role> Process<R> {
 
     /// Coalesces routine timers and pings. `origin` is the wall clock's time at the host's time
     /// zero.
-    #[doc(hidden)]
     pub fn coalesce_timers(&mut self, origin: Duration) {
         let interval = Duration::from_millis(self.network.cluster().tuning.times.probe_ms);
         self.grid = Some(Grid::new(interval, origin));
@@ -150,7 +149,6 @@ impl<R: Role> Process<R> {
     }
 
     /// The part of [`Process::wake`] that fires no timer of the role: dials and keepalives.
-    #[doc(hidden)]
     pub fn wake_network(&mut self, now: Duration) {
         if self.network.wake_at() <= now {
             self.network.wake(now, self.role.positions());
@@ -183,7 +181,6 @@ impl<R: Role> Process<R> {
 
     /// Follows the [`Process::maintain`] of the time `began`. If that has left work, it has synced,
     /// and shows how slow the disk is: after a start, nothing else does.
-    #[doc(hidden)]
     #[inline]
     pub fn time_maintenance(&mut self, began: Duration, clock: impl Fn() -> Duration) {
         if self.idle_at <= began && matches!(self.network.node, NodeId::Acceptor(_)) {

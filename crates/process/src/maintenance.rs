@@ -29,7 +29,6 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
     /// Called instead of `on_idle` shortly after a slow sync. On a slow disk, each step of
     /// background work would delay the next batch. So this hook should do only the work that can't
     /// wait for a longer idle period.
-    #[doc(hidden)]
     fn on_pause(&mut self, role: &mut R) -> Result<bool, Self::Error> {
         self.on_idle(role)
     }
@@ -44,29 +43,24 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
     /// Called once all messages so far are written to their connections or queued. `local_queues`
     /// tells how many bytes are still queued for clients that run inside this process. It lists a
     /// client only if its connection is new, or its queue may have changed.
-    #[doc(hidden)]
     fn on_flushed(&mut self, _role: &mut R, _local_queues: &[(ClientId, u64)]) {}
 
     /// Called about once a second.
-    #[doc(hidden)]
     fn on_tick(&mut self) {}
 
     /// A report of the process's memory use, if the role's data can exhaust the memory.
-    #[doc(hidden)]
     fn memory(&self) -> Option<MemoryReport> {
         None
     }
 
     /// Whether the disk is full, and even the space that was preallocated may be too small for the
     /// next record.
-    #[doc(hidden)]
     fn is_exhausted(&self) -> bool {
         false
     }
 
     /// The files that a scrub (a background check for corruption) should verify. These are the
     /// files that a restart would need.
-    #[doc(hidden)]
     fn scrub_targets(&mut self, _role: &R) -> Vec<ScrubTarget> {
         Vec::new()
     }
@@ -74,39 +68,33 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
     /// Called when a scrub has found that the file `name` is corrupt or missing. Begins the repair
     /// and returns true. Returns false if the file has gone out of use since `scrub_targets` listed
     /// it.
-    #[doc(hidden)]
     fn on_corrupt_file(&mut self, _role: &mut R, _name: &str) -> Result<bool, Self::Error> {
         Ok(false)
     }
 
     /// The files that ordinary reads, outside a scrub, have found corrupt since the last call.
     /// Their repair has begun.
-    #[doc(hidden)]
     fn take_corrupt_files(&mut self, _role: &mut R) -> Vec<String> {
         Vec::new()
     }
 
     /// Whether a read has failed since the last call, and only a scrub can tell in which file.
-    #[doc(hidden)]
     fn take_scrub_request(&mut self, _role: &mut R) -> bool {
         false
     }
 
     /// Describes each known corruption that isn't repaired yet, with its consequence and remedy.
-    #[doc(hidden)]
     fn unrepaired(&self, _role: &R) -> Vec<String> {
         Vec::new()
     }
 
     /// Begins to reclaim the disk space of data that was overwritten or deleted up to this slot. If
     /// that work is already running, reports its progress.
-    #[doc(hidden)]
     fn defragment(&mut self, _role: &R, _slot: Slot) -> Defragmentation {
         Defragmentation::Done
     }
 
     /// Whether the role should be shut down and opened again within this process.
-    #[doc(hidden)]
     fn wants_reopening(&self) -> bool {
         false
     }

@@ -201,7 +201,6 @@ impl Network {
     }
 
     /// Whether the host has a command to execute, or a control message to send.
-    #[doc(hidden)]
     #[inline]
     pub fn has_commands(&self) -> bool {
         !self.commands.is_empty() || !self.controls.is_empty()
@@ -431,20 +430,17 @@ impl Network {
 /// Slow disks: see `sync_times.rs`.
 impl Network {
     /// What slow disks add to a quorum's votes. The host tells each client with its pongs.
-    #[doc(hidden)]
     pub fn disk_delay(&self) -> Duration {
         Duration::from_millis(self.times.disk_delay_ms)
     }
 
     /// What this acceptor's latest sync took; zero unless it was slow.
-    #[doc(hidden)]
     #[inline]
     pub fn slow_sync(&self) -> Duration {
         self.sync_times.latest_slow()
     }
 
     /// What a sync takes at each connected acceptor that has reported a slow one.
-    #[doc(hidden)]
     pub fn reported_syncs(&self) -> BTreeMap<NodeId, Duration> {
         self.sync_times.slow_reports()
     }
@@ -595,7 +591,6 @@ impl Network {
     }
 
     /// Asks every known address for its roster soon.
-    #[doc(hidden)]
     pub fn look_around(&mut self, now: Duration) {
         self.membership.suspect_stale();
         self.wake_by(now);

@@ -24,9 +24,7 @@ use crate::ids::{LeaseId, Slot};
 pub use crate::keys::{KeyMetadata, Record};
 use crate::rights::Actor;
 pub use crate::version::BatchVersion;
-pub use admin::AdminCommand;
-#[doc(hidden)]
-pub use admin::{FollowStep, prolonged_at};
+pub use admin::{AdminCommand, FollowStep, prolonged_at};
 pub use batch::{BatchBuilder, commands, count, is_signed, join, sign_batch, split_batch};
 pub use header::BatchHeader;
 pub use operation::{Operation, Outcome, check_lengths, decode_lease_ids, encode_lease_ids};

@@ -139,12 +139,10 @@ pub enum Control {
     SerializableReads,
     /// Details that a gateway needs for etcd's response to a write. This message precedes the
     /// write's reply.
-    #[doc(hidden)]
     Receipt(Receipt),
     /// The history before this revision is compacted at every learner, so a client needn't try the
     /// other learners. This message precedes two kinds of replies: a report that the requested
     /// history is missing, and a page that was read at a compacted revision.
-    #[doc(hidden)]
     Compacted(Revision),
     /// An archiver asks a learner for all of its replicated state except the keys.
     AskKeylessState,
@@ -152,96 +150,73 @@ pub enum Control {
     /// empty chunk means that the learner can't send its state at the moment.
     KeylessState(Bytes, bool),
     /// Asks a daemon for its [`Control::ControlTrace`].
-    #[doc(hidden)]
     AskControlTrace,
     /// The control messages that a daemon has sent and received recently, oldest first.
-    #[doc(hidden)]
     ControlTrace(Vec<ControlEvent>),
     /// A learner tells the proposers whether it can serve clients. The value is the handicap that a
     /// leader would have if this were its only learner. The learner sends it whenever it changes.
     /// It also sends it on each new connection, unless the value is `Handicap::None`.
-    #[doc(hidden)]
     Handicap(Handicap),
     /// Asks the leader to get all slots up to this one chosen, because reads are waiting for them.
     /// A learner that has lost contact with the leader sends this to the acceptors, which forward
     /// it.
-    #[doc(hidden)]
     Settle(Slot),
     /// A proposer measures the bandwidth of its link to an acceptor. The fields are the number of
     /// the measurement, and padding.
-    #[doc(hidden)]
     LinkProbe(u64, Bytes),
     /// The reply to [`Control::LinkProbe`]: the number of the measurement, and the length of the
     /// padding that arrived.
-    #[doc(hidden)]
     LinkProbed(u64, u64),
     /// A daemon notifies its clients of the members after a reconfiguration.
-    #[doc(hidden)]
     Members(Box<Members>),
     /// An operator's hint that the given member may have moved to the given address. Recording a
     /// new address needs a quorum, so the hint is for members that can't reach a quorum at the old
     /// addresses.
-    #[doc(hidden)]
     AlsoAt(NodeId, String),
     /// A learner that can't reach a quorum of acceptors asks a peer to perform a quorum read for
     /// it. The fields are the number of the sender's quorum read, and the number of its roster.
-    #[doc(hidden)]
     AskReadSlot(u64, u64),
     /// The reply to `AskReadSlot`: the number of the quorum read, and the slot that the reads must
     /// wait for. The replying learner began its own quorum read after the request arrived, so the
     /// reads are linearizable. The rosters are included if they are newer than the requester's.
-    #[doc(hidden)]
     ReadSlot(u64, Slot, Option<Box<Rosters>>),
     /// An acceptor reports to proposers and learners how many milliseconds its syncs take, unless
     /// they are fast. It sends 0 when its syncs are fast again.
-    #[doc(hidden)]
     SyncTime(u64),
     /// The milliseconds that slow disks add to a write. A daemon sends this to a client along with
     /// the reply to a ping.
-    #[doc(hidden)]
     DiskDelay(u64),
     /// A message of a backfill, in which a learner fetches the older history that it lacks.
-    #[doc(hidden)]
     Backfill(BackfillNote),
     /// Asks a learner to reclaim the disk space of the records that were overwritten or deleted up
     /// to this slot. Repeating the request polls the progress.
-    #[doc(hidden)]
     Defragment(Slot),
     /// The reply to [`Control::Defragment`].
-    #[doc(hidden)]
     Defragmentation(Defragmentation),
     /// The leader of this ballot reports to the learners that writes are stalled: the log is chosen
     /// up to this slot, and the votes for the next slot are overdue. Clients can't renew leases
     /// during such a stall, so learners must not count that time towards a lease's expiry.
-    #[doc(hidden)]
     WritesStalled(Ballot, Slot),
     /// Asks an acceptor or learner to check its files for corruption now. The reply is
     /// [`Control::Health`].
-    #[doc(hidden)]
     Scrub,
     /// An acceptor asks the leader to truncate the log up to this slot as soon as that is safe, so
     /// that the acceptor can drop a corrupt segment.
-    #[doc(hidden)]
     AskTruncation(Slot),
     /// Whether the following watch requests on this connection want each event to include the key's
     /// previous value.
-    #[doc(hidden)]
     OldValues(OldValues),
     /// Tells a learner which records the client needs from the range query with this id, which
     /// follows. The learner may omit the other records from the page, but still counts them.
-    #[doc(hidden)]
     Select(u64, Box<Selection>),
     /// A busy learner notifies a client that the range queries with these ids are only waiting for
     /// their turn, so the client should neither resend them nor fail over.
-    #[doc(hidden)]
     Queued(Vec<u64>),
     /// A client reports a slow write to its learner, for the slow request log.
-    #[doc(hidden)]
     SlowWrite(Box<crate::request_log::SlowWrite>),
 }
 
 /// A learner's progress in reclaiming disk space.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Defragmentation {
     /// The learner hasn't begun, because it hasn't applied the requested slot, or because its state
@@ -256,7 +231,6 @@ pub enum Defragmentation {
 }
 
 /// One control message in a daemon's trace, or a run of messages of one kind.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ControlEvent {
     /// The other process.
@@ -282,7 +256,6 @@ impl Control {
     /// - Read-only queries and their replies. They would flood the trace, because monitors keep
     ///   polling.
     /// - Messages that only accompany another request or reply.
-    #[doc(hidden)]
     pub fn summary(&self) -> Option<&'static str> {
         Some(match self {
             Control::ClusterVersion(_) => "cluster version",
@@ -379,7 +352,6 @@ impl Control {
 /// The details that a gateway needs for etcd's response to a write, but that
 /// [`Outcome`](crate::command::Outcome) lacks. New fields in `Outcome` would break the public API.
 /// Puts and transactions need no receipt, because their ordinary replies have all the details.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Receipt {
     /// The write's session.
@@ -412,7 +384,6 @@ pub struct Freshness {
     /// The source from which the state was restored or recovered, if the state records one.
     pub lineage: Option<Lineage>,
     /// How far back the learner's history reaches. Release 0.1.3 doesn't report it.
-    #[doc(hidden)]
     pub history: Option<HistoryExtent>,
 }
 
@@ -452,7 +423,6 @@ pub struct StallReport {
 impl StallReport {
     /// The name of the report that a learner sends to a client instead of a snapshot chunk, if it
     /// can't read a record.
-    #[doc(hidden)]
     pub const UNREADABLE: &'static str = "unreadable";
 
     /// The report of the stall with this name and reason.

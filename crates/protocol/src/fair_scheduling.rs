@@ -236,7 +236,6 @@ impl<K: Copy + Ord, T> RoundRobin<K, T> {
     }
 
     /// Whether no request waits, and no flow has been charged in this round.
-    #[doc(hidden)]
     #[inline]
     pub fn is_idle(&self) -> bool {
         self.accounts.is_empty()

@@ -37,10 +37,8 @@ pub enum HandoverNote {
     /// This is a separate variant because release 0.1.1 drops messages with unknown variants. A
     /// leader of that release would ignore a new field in `Candidate`, and mistake the sender for a
     /// healthy candidate.
-    #[doc(hidden)]
     Fallback(Handicap, Fitness),
     /// The sender's newly measured bandwidth to a quorum, in bytes per second.
-    #[doc(hidden)]
     Bandwidth(u64),
 }
 
@@ -49,7 +47,6 @@ pub enum HandoverNote {
 ///
 /// The variants are ordered from best to worst. Elections and handovers prefer the proposer with
 /// the milder handicap, even if another proposer has a higher configured priority.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Handicap {
     /// No handicap: the proposer is fit to lead.
@@ -91,7 +88,6 @@ pub struct Pace {
     /// The round-trip time to a quorum of the connected acceptors when nothing is slow.
     pub usual_round_trip_ms: u64,
     /// How long a sync takes at a quorum of the acceptors, as they have reported it.
-    #[doc(hidden)]
     pub sync_ms: u64,
 }
 

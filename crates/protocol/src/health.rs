@@ -35,45 +35,34 @@ pub struct HealthReport {
     pub are_edits_durable: bool,
     /// The reasons why the cluster can't rely on this role. Releases before 0.1.3 don't report
     /// them.
-    #[doc(hidden)]
     pub troubles: Vec<Trouble>,
     /// A cluster that considers this daemon one of its members. It is set if a process of that
     /// cluster has recently connected, and has said two things: it is in contact with a working
     /// cluster, and the address that it dialed is in its roster.
-    #[doc(hidden)]
     pub claimed_by: Option<ClusterId>,
     /// From a proposer or learner: the milliseconds that slow disks add to a quorum's votes.
-    #[doc(hidden)]
     pub disk_delay_ms: u64,
     /// From a learner: the memory usage of its process. Releases before 0.1.4 don't report it.
-    #[doc(hidden)]
     pub memory: Option<MemoryReport>,
     /// Warnings for the operator that don't make the role unhealthy. Releases before 0.1.5 send
     /// none.
-    #[doc(hidden)]
     pub warnings: Vec<String>,
     /// The state of the daemon's configuration files. Releases before 0.1.5 don't report it.
-    #[doc(hidden)]
     pub files: Option<FileReport>,
     /// The disk that holds the data directory. Releases before 0.1.5 don't report it.
-    #[doc(hidden)]
     pub disk: Option<DiskReport>,
     /// The results of the background checks of the data files for corruption. Releases before 0.1.5
     /// don't run such checks.
-    #[doc(hidden)]
     pub scrub: Option<ScrubReport>,
     /// From a learner: the number of lease expiries that it has applied since it started. Releases
     /// before 0.1.5 don't count them.
-    #[doc(hidden)]
     pub expired_leases: Option<u64>,
     /// The process and host in which the role runs. Releases before 0.1.5 don't report them.
-    #[doc(hidden)]
     pub domain: FailureDomain,
 }
 
 /// Opaque ids of a role's process and host. Roles with an equal id fail together. An id is `None`
 /// if it is unknown.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FailureDomain {
     /// The role's process.
@@ -83,7 +72,6 @@ pub struct FailureDomain {
 }
 
 /// The file system that holds a role's data.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DiskReport {
     /// The size of the file system, without the blocks that are reserved for root.
@@ -94,7 +82,6 @@ pub struct DiskReport {
 }
 
 /// The problems that a process would find in its cluster file and certificates if it restarted.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileReport {
     /// Whether the cluster file is unusable, so that a restart would fail.
@@ -110,7 +97,6 @@ pub struct FileReport {
 /// A reason why a role isn't doing its job. Both a process's health checks and the assessment of a
 /// whole cluster use this type. On the wire it is converted to a [`Trouble`], which is text, so
 /// that an older release can show a new reason.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RoleProblem {
@@ -180,7 +166,6 @@ impl From<RoleProblem> for Trouble {
 }
 
 /// The memory usage of a learner's process.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MemoryReport {
     /// The memory that is in use and counts towards the limit.
@@ -266,7 +251,6 @@ impl Symptom {
     }
 
     /// The peer that doesn't answer in time, if that is the symptom.
-    #[doc(hidden)]
     pub fn unreached(&self) -> Option<NodeId> {
         match self {
             Symptom::Unreachable(peer)

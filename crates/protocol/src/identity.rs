@@ -144,7 +144,6 @@ impl Layout {
     }
 
     /// Whether every member has one of the addresses of `other`.
-    #[doc(hidden)]
     pub fn is_within(&self, other: &Layout) -> bool {
         self.addresses.is_subset(&other.addresses)
     }

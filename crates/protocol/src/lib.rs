@@ -21,7 +21,6 @@
 //! make sure that nothing is sent before it is on disk ([`role::Effects`]). It contains neither the
 //! roles' logic nor sockets. To study the consensus algorithm, start with `paxos.rs`.
 
-#[doc(hidden)]
 pub mod advice;
 mod backfill;
 mod backoff;
@@ -38,7 +37,6 @@ pub mod ids;
 mod keys;
 mod limits;
 mod lineage;
-#[doc(hidden)]
 pub mod member_key;
 pub mod membership;
 pub mod message;
@@ -47,13 +45,10 @@ mod paxos;
 mod printable;
 pub mod quorum;
 pub mod random;
-#[doc(hidden)]
 pub mod request_log;
 pub mod rights;
 pub mod role;
-#[doc(hidden)]
 pub mod scrub;
-#[doc(hidden)]
 pub mod selection;
 pub mod trace;
 pub mod transport;
@@ -63,24 +58,19 @@ pub mod value;
 mod version;
 pub mod wire;
 
-#[doc(hidden)]
 pub use backfill::{BackfillNote, HistoryExtent};
 pub use backoff::Backoff;
 pub use cluster::Cluster;
-#[doc(hidden)]
 pub use command::first_slot::{LOAD_SESSION, first_value};
-pub use control::{Control, Freshness, KeyDigest, StallReport, VersionReport};
-#[doc(hidden)]
-pub use control::{ControlEvent, Defragmentation, Receipt};
-#[doc(hidden)]
+pub use control::{
+    Control, ControlEvent, Defragmentation, Freshness, KeyDigest, Receipt, StallReport, VersionReport,
+};
 pub use halt::{Halt, HaltCause};
-#[doc(hidden)]
-pub use handover::Handicap;
-pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
-#[doc(hidden)]
-pub use health::{DiskReport, FailureDomain, FileReport, MemoryReport, RoleProblem, Trouble, TroubleKind};
-pub use health::{HealthReport, Symptom};
-#[doc(hidden)]
+pub use handover::{Fitness, Handicap, HandoverNote, MoveReply, Pace};
+pub use health::{
+    DiskReport, FailureDomain, FileReport, HealthReport, MemoryReport, RoleProblem, Symptom, Trouble,
+    TroubleKind,
+};
 pub use identity::{
     ClusterName, Introduction, Layout, Profile, Relation, Sightings, Starts, policy, relation,
 };
@@ -88,18 +78,13 @@ pub use ids::{
     AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, LeaseId, NodeId, ProposerId, Revision, Slot,
     SlotRange,
 };
-#[doc(hidden)]
 pub use limits::MAX_VALUE_BYTES;
-pub use lineage::{Lineage, Stage};
-#[doc(hidden)]
-pub use lineage::{disk_for_load, is_for_load, is_formed_for_load};
+pub use lineage::{Lineage, Stage, disk_for_load, is_for_load, is_formed_for_load};
 pub use membership::disk_positions::{DiskPosition, DiskPositions};
 pub use membership::placement::{Location, Placement, PlacementEdits, Site};
-#[doc(hidden)]
 pub use membership::predecessors::Predecessors;
 pub use membership::roster::{Roster, Rosters, Voter};
 pub use membership::succession::Succession;
-#[doc(hidden)]
 pub use printable::{is_unprintable, printable};
 pub use quorum::QuorumSystem;
 pub use value::Value;

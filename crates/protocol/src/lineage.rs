@@ -74,7 +74,6 @@ impl Lineage {
     /// The lineage of state that came from an etcd whose Raft term was `elections`. `base_round` is
     /// set far above that term, because a snapshot may not record the true term. Clients such as
     /// Patroni refuse a term that is lower than one they have seen.
-    #[doc(hidden)]
     pub fn of_etcd(checksum: u64, revision: Revision, elections: u64) -> Lineage {
         Lineage { base_round: elections.min(1 << 62) + (1 << 20), ..Lineage::new(checksum, revision) }
     }
@@ -100,7 +99,6 @@ impl Lineage {
 
     /// Decodes a lineage. Missing trailing fields are read as zeros, and unknown trailing fields
     /// are ignored.
-    #[doc(hidden)]
     pub fn decode(bytes: &[u8]) -> Option<Lineage> {
         let padded = [bytes, &[0; size_of::<Lineage>()]].concat();
         codec::decode_prefix(&padded).ok().map(|(lineage, _)| lineage)
@@ -110,20 +108,17 @@ impl Lineage {
 /// Creates the id of a disk in a cluster that is formed in order to be loaded. If the new cluster
 /// replaces the cluster `old`, the id records that too. `number` keeps the ids distinct, so its low
 /// 12 bits must differ between the new cluster's disks.
-#[doc(hidden)]
 pub fn disk_for_load(old: Option<ClusterId>, number: u32, random: u32) -> DiskId {
     let upper = LOAD_MARK | (u64::from(number) << 32 & !MARK_MASK);
     old.map_or(DiskId(upper | u64::from(random)), |old| DiskId::succeeding(old, (upper >> 32) as u32))
 }
 
 /// Whether a disk's id has the form that [`disk_for_load`] gives it.
-#[doc(hidden)]
 pub fn is_for_load(disk: DiskId) -> bool {
     disk.0 & MARK_MASK == LOAD_MARK
 }
 
 /// Whether this is the first roster of a cluster that was formed for a load.
-#[doc(hidden)]
 pub fn is_formed_for_load(roster: &Roster) -> bool {
     !roster.disks.is_empty() && roster.disks.values().copied().all(is_for_load)
 }

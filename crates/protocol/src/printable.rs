@@ -9,7 +9,6 @@ use std::borrow::Cow;
 /// Whether a terminal would interpret this character or leave it invisible. This is true for
 /// control characters, and for the characters that hide text, join it or change its direction. The
 /// two variation selectors for emoji count as printable.
-#[doc(hidden)]
 pub fn is_unprintable(character: char) -> bool {
     character.is_control()
         || matches!(u32::from(character),
@@ -20,7 +19,6 @@ pub fn is_unprintable(character: char) -> bool {
 
 /// Returns `text` with its unprintable characters escaped like `\u{202e}`. Newlines and tabs are
 /// kept.
-#[doc(hidden)]
 pub fn printable(text: &str) -> Cow<'_, str> {
     let is_escaped = |character| is_unprintable(character) && !matches!(character, '\n' | '\t');
     if !text.contains(is_escaped) {

@@ -336,7 +336,6 @@ impl<R, T> Effects<R, T> {
     }
 
     /// Closes the connection with a peer, and drops what hasn't been sent on it.
-    #[doc(hidden)]
     pub fn hang_up(&mut self, peer: impl Into<NodeId>) {
         self.hang_ups.push(peer.into());
     }

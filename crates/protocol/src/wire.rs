@@ -27,13 +27,11 @@ use crate::message::Message;
 use crate::trace::events::TraceMessage;
 use crate::transport::handshake::Greeting;
 use crate::value::Value;
-#[doc(hidden)]
 pub use page::encode_page;
 pub use payload::Payload;
 pub use release::{
     Release, SUPPORTED_VERSIONS, Versions, as_next_release, decode_message, protocol_of_greeting,
 };
-#[doc(hidden)]
 pub use trailer::{append_trailer, trailer_of_greeting};
 
 /// The body of a keepalive ping: one byte. Every message is longer.
@@ -239,7 +237,6 @@ pub fn encode_greeting_from(min_protocol: u32, greeting: &Greeting, out: &mut Ve
 
 /// Like [`encode_greeting`], for the first greeting to `to`. Roles may share an address, so a
 /// request for the roster, which has no field for it, ends with its addressee.
-#[doc(hidden)]
 pub fn encode_greeting_to(to: NodeId, greeting: &Greeting, out: &mut Vec<u8>) {
     let start = out.len();
     encode_greeting(greeting, out);
@@ -251,7 +248,6 @@ pub fn encode_greeting_to(to: NodeId, greeting: &Greeting, out: &mut Vec<u8>) {
 }
 
 /// Lets an introduction follow the greeting in the frame at `start`, which is the last one.
-#[doc(hidden)]
 pub fn append_introduction(introduction: &Introduction, out: &mut Vec<u8>, start: usize) {
     encode(introduction, out);
     let length = (out.len() - start - 4) as u32;
@@ -259,14 +255,12 @@ pub fn append_introduction(introduction: &Introduction, out: &mut Vec<u8>, start
 }
 
 /// The introduction in the body of a greeting's frame, if it has one.
-#[doc(hidden)]
 pub fn introduction_of_greeting(body: &[u8]) -> Option<Introduction> {
     let (_, bytes) = release::split_versions(body).ok()?;
     codec::decode_prefix::<(Greeting, Introduction)>(bytes).ok().map(|((_, introduction), _)| introduction)
 }
 
 /// The node that the body of a greeting's frame is meant for, if it says so.
-#[doc(hidden)]
 pub fn addressee_of_greeting(body: &[u8]) -> Option<NodeId> {
     let (release, bytes) = release::split_versions(body).ok()?;
     match decode_greeting(body).ok()?.0 {

@@ -54,19 +54,16 @@ impl Rescue {
 
     /// The report for the report file. Unlike `report`, it doesn't truncate the lists of affected
     /// keys.
-    #[doc(hidden)]
     pub fn full_report(&self) -> String {
         self.findings.text(true)
     }
 
     /// The earlier clusters from which the old cluster descends.
-    #[doc(hidden)]
     pub fn predecessors(&self) -> &Predecessors {
         &self.predecessors
     }
 
     /// The last slot that was applied to the result.
-    #[doc(hidden)]
     pub fn last_slot(&self) -> Slot {
         self.findings.last.slot
     }
@@ -123,7 +120,6 @@ impl Rescue {
     ///
     /// # Errors
     /// If a cluster that was recovered from this state has accepted writes since.
-    #[doc(hidden)]
     pub fn open_backup(&mut self) -> Result<&File, RecoveryError> {
         self.check_successor()?;
         self.backup.rewind().map_err(RecoveryError::Scratch)?;

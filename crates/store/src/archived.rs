@@ -70,7 +70,6 @@ impl<S: Storage> ArchiveLoader<S> {
 
     /// Builds the exact state. `chunks` is a keyless snapshot of the same slot as the pushed keys.
     /// Fails if the snapshot and the archive have different leases.
-    #[doc(hidden)]
     pub fn finish_exactly(self, limits: Limits, chunks: &[Bytes]) -> Result<StateMachine<S>, SnapshotError> {
         let mut loader = SnapshotLoader::with_stored_keys(limits, self.storage);
         chunks.iter().try_for_each(|chunk| loader.push_chunk(chunk))?;

@@ -162,14 +162,12 @@ impl Authorizer {
 
     /// The bcrypt hashes of the users' passwords, which are needed to export a snapshot in etcd's
     /// format.
-    #[doc(hidden)]
     pub fn etcd_passwords(&self) -> impl Iterator<Item = EtcdPassword> {
         self.etcd_passwords.iter().map(|(id, hash)| EtcdPassword { id: *id, hash: hash.clone() })
     }
 
     /// Replaces each password hash in `rights` with the bcrypt hash of the same password, or with
     /// `None` if there is no bcrypt hash.
-    #[doc(hidden)]
     pub fn put_etcd_passwords_into(&self, rights: &mut Rights) {
         for User { password, .. } in rights.users.values_mut() {
             *password = password
@@ -203,7 +201,6 @@ impl Authorizer {
 
     /// Whether the usage exceeds the storage quota, or would exceed it if the last write that the
     /// quota refused were retried.
-    #[doc(hidden)]
     pub fn is_out_of_quota(&self) -> bool {
         self.quota.as_ref().is_some_and(Quota::is_refusing)
     }

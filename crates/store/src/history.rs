@@ -40,20 +40,16 @@ use synod_protocol::metamorphic::Cap;
 use synod_protocol::{Revision, Slot};
 
 use crate::storage::RecordRef;
-#[doc(hidden)]
 pub use backfill::OlderEnd;
 pub use entry::{Change, HistoryEntry};
 use holes::{Holes, KeySpan, overlaps};
 use index::Index;
-#[doc(hidden)]
 pub use index::{IndexReader, ValueLocation, ValueReader};
 use page::{Entries, IndexedPage, OpenPage};
 pub use page::{EntryOffset, HistoryPosition, Page, PageHeader, ResumeState};
 pub(crate) use raised_limit::RaisedLimit;
 pub use replay::{RecoveryTarget, Replay, ReplayError};
-#[doc(hidden)]
-pub use undo::{ChangedKeys, OldRecord, UndoRequest};
-pub use undo::{UndoRecords, UndoScans};
+pub use undo::{ChangedKeys, OldRecord, UndoRecords, UndoRequest, UndoScans};
 use work::WorkMeter;
 
 /// The number of pages that stay in memory, however small the budget is.
@@ -142,61 +138,51 @@ pub trait HistoryStore: Debug + Send + Sync {
 
     /// Sets the oldest revision at which a list (a paginated range read) is in progress. The store
     /// retains the changes after that revision even beyond its budget.
-    #[doc(hidden)]
     fn keep_for_lists(&self, _oldest: Option<Revision>) {}
 
     /// The position at which a backfill (a copy of older history from another learner) can add
     /// pages. `None` if the store is empty, or has no free space for more pages.
-    #[doc(hidden)]
     fn older_end(&self) -> Option<OlderEnd> {
         None
     }
 
     /// Adds consecutive pages before the oldest stored page, as far as there is free space. `pages`
     /// is ordered newest first. The pages can be read once they are durable.
-    #[doc(hidden)]
     fn prepend(&self, _pages: Vec<Page>) {}
 
     /// Reads only the bytes `part` of the body of the page that contains `at`, and returns them
     /// with the page's header. The bytes aren't checked for corruption, so the caller must do that.
     /// Returns `None` if the caller should read the whole page instead.
-    #[doc(hidden)]
     fn find_part(&self, _at: EntryOffset, _part: Range<usize>) -> Option<(PageHeader, Bytes)> {
         None
     }
 
     /// Stores a run of the index, and keeps it as long as any page before `end` is retained.
     /// Returns a number by which the run can be read, or `None` if this store keeps no runs.
-    #[doc(hidden)]
     fn put_index(&self, _run: Bytes, _end: EntryOffset) -> Option<u64> {
         None
     }
 
     /// Reads the bytes `part` of a run. The caller must check them for corruption. Returns `None`
     /// if they can't be read.
-    #[doc(hidden)]
     fn read_index(&self, _number: u64, _part: Range<usize>) -> Option<Bytes> {
         None
     }
 
     /// A part of this run has failed its verification.
-    #[doc(hidden)]
     fn on_corrupt_index(&self, _number: u64) {}
 
     /// Whether so many runs wait in memory to be written that the index shouldn't grow.
-    #[doc(hidden)]
     fn is_index_backlogged(&self) -> bool {
         false
     }
 
     /// Whether the backlog of runs will persist, because the disk refuses writes.
-    #[doc(hidden)]
     fn is_index_stuck(&self) -> bool {
         false
     }
 
     /// Deletes all runs.
-    #[doc(hidden)]
     fn clear_index(&self) {}
 
     /// Deletes all pages.
@@ -369,7 +355,6 @@ impl History {
 
     /// Sets the oldest revision at which a list is in progress, so that the store retains the later
     /// changes.
-    #[doc(hidden)]
     pub fn keep_for_lists(&mut self, oldest: Option<Revision>) {
         if std::mem::replace(&mut self.oldest_listed, oldest) != oldest {
             self.store.iter().for_each(|store| store.keep_for_lists(oldest));
@@ -428,14 +413,12 @@ impl History {
 
     /// The total work that readers of this history and its index have caused, expressed as bytes
     /// read. The difference between two calls is the cost of the reads in between.
-    #[doc(hidden)]
     pub fn work_bytes(&self) -> u64 {
         self.work.total_bytes()
     }
 
     /// Returns a reader that uses the index to find the changes of some keys without scanning the
     /// other changes.
-    #[doc(hidden)]
     pub fn index(&self) -> IndexReader<'_> {
         IndexReader { history: self }
     }

@@ -41,23 +41,16 @@ mod storage;
 mod user_counts;
 
 pub use archived::{ArchiveLoader, AssumedSessions};
-#[doc(hidden)]
-pub use auth::MAX_RIGHTS_BYTES;
-pub use auth::{Authorizer, Permission, permission_for_query};
+pub use auth::{Authorizer, MAX_RIGHTS_BYTES, Permission, permission_for_query};
 pub use history::{Change, History, HistoryEntry};
-#[doc(hidden)]
-pub use lease::MAX_LEASES;
-pub use lease::{Lease, Leases};
+pub use lease::{Lease, Leases, MAX_LEASES};
 pub use memory::{MemoryDeltaBase, MemorySnapshot, MemoryStorage};
 pub use observer::{ApplyObserver, TxnResults};
-#[doc(hidden)]
-pub use range_delete::EmptyRanges;
-pub use range_delete::{FilteredSnapshot, RangeDeleteStorage};
+pub use range_delete::{EmptyRanges, FilteredSnapshot, RangeDeleteStorage};
 pub use snapshot::{
-    BackupError, BackupReader, BackupWriter, Chunk, Cursor, DeltaBase, SnapshotDelta, SnapshotError,
-    SnapshotLoader, SnapshotOrigin, SnapshotReader, SnapshotSummary, StateSnapshot,
+    BackupError, BackupReader, BackupWriter, Chunk, Cursor, DeltaBase, KeyCount, SnapshotDelta,
+    SnapshotError, SnapshotHead, SnapshotLoader, SnapshotOrigin, SnapshotReader, SnapshotSplitter,
+    SnapshotSummary, SplitPart, StateSnapshot,
 };
-#[doc(hidden)]
-pub use snapshot::{KeyCount, SnapshotHead, SnapshotSplitter, SplitPart};
 pub use state_machine::{ApplyResult, StateMachine};
 pub use storage::{KeylessSnapshot, Record, RecordRef, Snapshot, Storage};

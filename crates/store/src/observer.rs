@@ -100,28 +100,23 @@ pub trait ApplyObserver {
     /// Whether a client waits for the receipts of this session's lease renewals. A *receipt* holds
     /// the extra details that a gateway needs for its etcd response, such as the revision. For a
     /// renewal, it is created only if a client waits.
-    #[doc(hidden)]
     fn awaits_receipts(&self, _session: SessionId) -> bool {
         false
     }
 
     /// Delivers the receipt of a lease grant, renewal or revocation, a compaction, a change of
     /// users or roles, or an administrative command.
-    #[doc(hidden)]
     fn receipt(&mut self, _receipt: Receipt) {}
 
     /// Whether writes are recorded in the audit log.
-    #[doc(hidden)]
     fn audits(&self) -> bool {
         false
     }
 
     /// Reports a session's write that the audit log has recorded, with the fields of its line.
-    #[doc(hidden)]
     fn audited(&mut self, _session: SessionId, _time_us: u64, _revision: Revision, _changed_keys: bool) {}
 
     /// Reports that a lease has expired.
-    #[doc(hidden)]
     fn lease_expired(&mut self) {}
 }
 

@@ -148,7 +148,6 @@ impl<S: Storage> StateMachine<S> {
     /// A snapshot that omits the keys, and which lease each key is attached to. It is meant for an
     /// archive, which already has that data. Returns `None` while a large delete is still being
     /// cleaned up (its range tombstone has not been collected).
-    #[doc(hidden)]
     pub fn keyless_snapshot(&self) -> Option<StateSnapshot<KeylessSnapshot>> {
         self.storage().is_collected().then(|| {
             let mut parts = self.parts();
@@ -222,7 +221,6 @@ impl<T: Snapshot> StateSnapshot<T> {
     }
 
     /// Sets the snapshot's origin.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_origin(self, origin: SnapshotOrigin) -> StateSnapshot<T> {
         StateSnapshot { origin, ..self }
@@ -248,7 +246,6 @@ impl<T: Snapshot> StateSnapshot<T> {
     }
 
     /// Like [`StateSnapshot::chunk`], but returns the reason if a record can't be read.
-    #[doc(hidden)]
     pub fn try_chunk(&self, at: &Cursor, max_bytes: u64) -> Result<Chunk, String> {
         self.keys.try_read(|keys| {
             let snapshot = StateSnapshot { keys: keys.clone(), parts: self.parts.clone(), ..*self };

@@ -93,21 +93,18 @@ impl<S: Storage> StateMachine<S> {
 
     /// Sets the storage quota directly, without a command in the log. Disaster recovery uses this
     /// for a state that it has assembled.
-    #[doc(hidden)]
     pub fn assume_quota(&mut self, max_bytes: Option<u64>) {
         Arc::make_mut(&mut self.authorizer).set_quota(max_bytes.map(|bytes| Quota::new(bytes, None)));
     }
 
     /// Raises the maximum size of a value directly, without a command in the log. Disaster recovery
     /// uses this for a state that it has assembled.
-    #[doc(hidden)]
     pub fn assume_value_limit(&mut self, value_bytes: u64) {
         self.apply_state.raised_value_bytes = self.apply_state.raised_value_bytes.max(value_bytes);
     }
 
     /// Opens a session directly, without a command in the log. The Paxos lessons of `synod-view`
     /// use this, so that their logs hold only writes.
-    #[doc(hidden)]
     pub fn assume_session(&mut self, nonce: u128, id: SessionId) {
         self.sessions.open(nonce, id, None, self.limits.sessions);
     }
@@ -284,7 +281,6 @@ impl<S: Storage> StateMachine<S> {
 
     /// Offers the keys of `values`, which will be applied next, to [`Storage::read_ahead`]. Returns
     /// the number of slots from which the storage has taken keys.
-    #[doc(hidden)]
     pub fn read_ahead<'a>(&self, values: impl Iterator<Item = &'a Value>) -> u64 {
         let mut slots = 0;
         let commands = values.inspect(|_| slots += 1).flat_map(|value| commands(value.bytes()).flatten());
@@ -394,7 +390,6 @@ impl<S: Storage> StateMachine<S> {
 
     /// The revision of the latest compaction or restore. No learner serves reads at earlier
     /// revisions. It is 0 below cluster version 4.
-    #[doc(hidden)]
     pub fn compacted(&self) -> Revision {
         self.apply_state.compacted.unwrap_or_default()
     }
@@ -406,7 +401,6 @@ impl<S: Storage> StateMachine<S> {
     }
 
     /// The maximum size of a value in bytes, if a command has raised it, and otherwise 0.
-    #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         self.apply_state.raised_value_bytes
     }
@@ -468,7 +462,6 @@ impl<S: Storage> StateMachine<S> {
 
     /// The approximate bytes of memory that the keys, leases and sessions use. Users and roles
     /// aren't counted, because their size has a small limit of its own.
-    #[doc(hidden)]
     pub fn memory_bytes(&self) -> u64 {
         self.storage.memory_bytes() + self.leases.memory_bytes() + self.sessions.memory_bytes()
     }
@@ -496,7 +489,6 @@ impl<S: Storage> StateMachine<S> {
 
     /// Adds the bcrypt hashes of passwords, which are needed to export a snapshot in etcd's format.
     /// Disaster recovery uses this for a state that it has assembled.
-    #[doc(hidden)]
     pub fn add_etcd_passwords(&mut self, passwords: Vec<synod_protocol::rights::EtcdPassword>) {
         let authorizer = Arc::make_mut(&mut self.authorizer);
         passwords.into_iter().for_each(|password| authorizer.add_etcd_password(password));

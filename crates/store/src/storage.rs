@@ -55,7 +55,6 @@ pub trait Storage {
     fn get(&self, key: &[u8]) -> Option<Record>;
 
     /// Calls `see` with the record of `key`. Unlike [`Storage::get`], this needn't copy the value.
-    #[doc(hidden)]
     fn inspect<T>(&self, key: &[u8], see: impl FnOnce(Option<RecordRef<'_>>) -> T) -> T {
         see(self.get(key).as_ref().map(RecordRef::of))
     }
@@ -73,7 +72,6 @@ pub trait Storage {
 
     /// Prefetch hint: several slots or requests are waiting, and will use these keys in this order.
     /// An engine takes only as many keys as it wants to read at once, which by default is none.
-    #[doc(hidden)]
     fn read_ahead<'a>(&self, _keys: impl Iterator<Item = &'a [u8]>) {}
 
     /// Sets `key`. `stamp` computes the new key metadata from the previous record; that metadata is
@@ -121,7 +119,6 @@ pub trait Storage {
 
     /// About how many bytes of memory grow with the keys: records, garbage and indexes. It is
     /// cheap. It leaves out what only snapshots keep alive, and is 0 for an engine on disk.
-    #[doc(hidden)]
     fn memory_bytes(&self) -> u64 {
         0
     }
@@ -148,16 +145,13 @@ pub trait Storage {
     fn relieve(&mut self) {}
 
     /// All further checkpoints will have at least this cluster version.
-    #[doc(hidden)]
     fn on_cluster_version(&mut self, _version: ClusterVersion) {}
 
     /// Hint that a whole state is being loaded, from a snapshot or a backup.
-    #[doc(hidden)]
     fn on_bulk_load(&mut self) {}
 
     /// Marks the beginning and the end of loading a snapshot. In between, no client reads the
     /// storage, so an engine may write to its disk in the background.
-    #[doc(hidden)]
     fn set_loading(&mut self, _is_loading: bool) {}
 
     /// Whether there are no keys.
@@ -254,14 +248,12 @@ pub trait Snapshot: Clone + Send + 'static {
 
     /// Calls `read`, whose scans of the given snapshot don't end the process if the disk fails.
     /// Such a scan yields wrong records, so only the reason is returned then.
-    #[doc(hidden)]
     fn try_read<T>(&self, read: impl FnOnce(&Self) -> T) -> Result<T, String> {
         Ok(read(self))
     }
 
     /// This snapshot for a scan that needs only the lengths of values. An engine on disk then shows
     /// zeros in their place, and doesn't read them.
-    #[doc(hidden)]
     #[must_use]
     fn without_values(self) -> Self {
         self
@@ -274,7 +266,6 @@ pub trait Snapshot: Clone + Send + 'static {
 
     /// Counts the first keys of a range, and reads about `max_bytes` for that. Also returns the key
     /// at which to continue, if any. `None` if the caller must scan the keys itself.
-    #[doc(hidden)]
     fn count_slice(&self, _keys: &KeyRange, _max_bytes: u64) -> Option<(u64, Option<Bytes>)> {
         None
     }

@@ -27,7 +27,5 @@ pub mod timeline;
 pub mod torture;
 mod up;
 
-#[doc(hidden)]
 pub use control::ControlCommand;
-#[doc(hidden)]
 pub use up::Up;

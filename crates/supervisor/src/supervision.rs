@@ -19,7 +19,6 @@ pub use fleet::{Fleet, ProcessCounts};
 pub use formation::{form_cluster, predates_rosters};
 pub use gateways::start_gateways;
 pub(crate) use members::MemberTracker;
-#[doc(hidden)]
 pub use readiness::announce;
 pub use restart_backoff::{Backoff, Restart};
 pub use status_poller::{LeaderTracker, Observation, serves};

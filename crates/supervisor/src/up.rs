@@ -27,7 +27,6 @@ use upkeep::Upkeep;
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster that is ready to be started.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Up {
     local: LocalCluster,

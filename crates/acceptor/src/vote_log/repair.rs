@@ -60,7 +60,6 @@ pub(super) fn segment_name(segment: u64) -> String {
 
 impl<D: Disk> VoteLog<D> {
     /// Where the journal has the latest vote for `slot`, for tools that inject corruption.
-    #[doc(hidden)]
     pub fn location(&self, slot: Slot) -> Option<BatchLocation> {
         self.index.location(slot)
     }

@@ -22,7 +22,6 @@ use super::{FileSet, HistoryFiles, Segment, UNFINISHED_FILE, WRITE_BYTES, if_exi
 impl<D: Disk + Clone> HistoryFiles<D> {
     /// Writes the older pages that `prepend` has queued. Call this after each
     /// [`HistoryFiles::write`]. After a failure, the next call tries again.
-    #[doc(hidden)]
     pub fn write_older(&self, now_s: u64) -> Result<()> {
         if lock(&self.file_set).older.is_empty() {
             return Ok(());

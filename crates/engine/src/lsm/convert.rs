@@ -47,7 +47,6 @@ use crate::data_dir::{
 const PROGRESS_BYTES: u64 = 128 << 20;
 
 /// Why the disk engine can't open a directory.
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {
     /// The disk has too little free space, or filled up during the conversion. The memory engine
@@ -99,7 +98,6 @@ fn cause_of(error: EngineError) -> io::Error {
 
 /// Converts the checkpoints, unless there is a store already. The checkpoints are removed later,
 /// when the store is opened (step 6).
-#[doc(hidden)]
 pub fn prepare_store(
     mut locked: Directory,
     learner: LearnerId,
@@ -232,7 +230,6 @@ fn unread(source: io::Error) -> ClassifiedError {
 
 /// Like [`checkpoint_files::read`], for a state that may not fit into memory. The state is loaded
 /// into a new store in `folder`, which must be empty.
-#[doc(hidden)]
 pub fn copy<D: Disk>(
     mut disk: D,
     folder: &Path,

@@ -17,7 +17,6 @@ const OVERHEAD_DIVISOR: u64 = 6;
 const FIXED_BYTES: u64 = 256 << 10;
 
 /// The disk space that a conversion needs, and the free space that it has.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
     /// The bytes that the conversion needs in addition to the existing checkpoints.
@@ -36,7 +35,6 @@ impl Room {
 /// Estimates the disk space for a conversion in `directory`. If the learner has yet to write a
 /// checkpoint before the conversion, `unsaved_bytes` is its size. This reads only the files'
 /// headers, so the learner may be running.
-#[doc(hidden)]
 pub fn room(directory: &Path, unsaved_bytes: u64) -> io::Result<Room> {
     let chain = survey(directory)?;
     let record_bytes = chain.bytes + unsaved_bytes + chain.keys * BYTES_PER_KEY;

@@ -90,7 +90,6 @@ pub fn open_stores(
 
 /// Like [`open_stores`], but the error distinguishes a lack of free space for the conversion from
 /// other failures.
-#[doc(hidden)]
 pub fn open_or_convert(
     mut locked: Directory,
     learner: LearnerId,
@@ -229,14 +228,12 @@ fn ignore_disk_full(merged: Result<bool, EngineError>) -> Result<bool, String> {
 impl LsmCheckpointWriter {
     /// Runs merges on a background thread, so that [`CheckpointWriter::tidy`] returns while its
     /// merge continues.
-    #[doc(hidden)]
     pub fn merge_in_background(&mut self) {
         self.merger.use_thread();
     }
 
     /// The handle through which a scrub (a background check for corruption) finds the store's
     /// files.
-    #[doc(hidden)]
     pub fn integrity(&self) -> Box<dyn Integrity> {
         Box::new(self.integrity.clone())
     }

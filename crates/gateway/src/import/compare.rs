@@ -37,7 +37,6 @@ pub(super) struct Compared {
 /// # Errors
 /// If a store doesn't respond, or compacts the revision during the comparison. Unless
 /// `with_authentication` is false, also if etcd requires credentials and Synod doesn't.
-#[doc(hidden)]
 pub async fn compare(
     cluster: Cluster,
     source: &EtcdClient,

@@ -177,14 +177,12 @@ impl ExternalCertificates {
     }
 
     /// Explains why clients refuse the gateway's certificate, if it isn't meant for a server.
-    #[doc(hidden)]
     pub fn usage_defect(&self) -> Option<String> {
         usage_defect(&self.identity[0])
     }
 
     /// Explains why a peer with these settings would refuse the member at `address` that has them
     /// too. `None` if it would accept the member, or if the files can't be loaded.
-    #[doc(hidden)]
     pub fn refusal_by_own_rules(&self, address: &str) -> Option<String> {
         super::own_refusal(&self.trial_load(Some(address.into())).ok()?, address)
     }

@@ -21,7 +21,6 @@ use super::{
 };
 
 /// The identity that a client has proved in a gateway's TLS handshake.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientIdentity {
     /// The port doesn't require a certificate.

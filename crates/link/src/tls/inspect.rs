@@ -24,7 +24,6 @@ pub fn names_and_expiry(file: &Path) -> Option<(Vec<String>, u64)> {
 }
 
 /// The DNS names, followed by the IP addresses, of the first certificate in a file.
-#[doc(hidden)]
 pub fn names_and_addresses(file: &Path) -> Option<Vec<String>> {
     let first = certificates(file).ok()?.swap_remove(0);
     let names = Fields::of(&first)?.names;
@@ -35,7 +34,6 @@ pub fn names_and_addresses(file: &Path) -> Option<Vec<String>> {
 /// The earliest expiry in `file`, in seconds since 1970. The file is either a certificate chain or
 /// `ca.pem`. In `ca.pem`, CAs that were renewed or have already expired are ignored, unless all
 /// have expired.
-#[doc(hidden)]
 pub fn first_expiry(file: &Path) -> Option<u64> {
     let all = certificates(file).ok()?;
     let first = if file.ends_with(CA_FILE) {

@@ -52,7 +52,6 @@ pub fn check(config: &MemberConfig) -> Result<Cluster> {
 }
 
 /// The settings that tie a configuration to a running member.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Identity {
     data_dir: PathBuf,
@@ -76,7 +75,6 @@ impl Identity {
 ///
 /// # Errors
 /// If it would refuse to start, or if its peers wouldn't find or accept it.
-#[doc(hidden)]
 pub fn check_restart(config: &MemberConfig, running: &Identity) -> Result<Vec<String>> {
     let MemberConfig { data_dir, peer_urls, .. } = config;
     ensure!(*data_dir == running.data_dir, "its data directory has changed to {}", data_dir.display());
@@ -111,7 +109,6 @@ pub fn check_restart(config: &MemberConfig, running: &Identity) -> Result<Vec<St
 }
 
 /// The TCP addresses that the `--listen-…` flags name.
-#[doc(hidden)]
 pub fn listen_addresses(flags: &Flags) -> Vec<String> {
     let urls = [
         flags.listen_peer_urls.or(""),

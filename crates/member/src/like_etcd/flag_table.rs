@@ -126,7 +126,6 @@ macro_rules! table {
             /// Synod's own flag that validates the configuration instead of starting.
             pub check_config: Switch,
             /// The config file from which the flags were read.
-            #[doc(hidden)]
             pub config_path: Option<std::path::PathBuf>,
             /// Synod's own flag that enables automatic disk replacement.
             pub(super) heal_after: Option<String>,

@@ -126,13 +126,11 @@ impl Registry {
     }
 
     /// Whether this member has applied the storage quota in its flags, or found that unnecessary.
-    #[doc(hidden)]
     pub fn is_quota_applied(&self) -> bool {
         self.quota_applied.is_closed()
     }
 
     /// Waits until [`Registry::is_quota_applied`] holds.
-    #[doc(hidden)]
     pub async fn wait_for_quota(&self) {
         // The semaphore has no permits, so this returns only with the error that it is closed.
         let _ = self.quota_applied.acquire().await;

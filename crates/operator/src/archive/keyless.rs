@@ -35,7 +35,6 @@ const BYTES_PER_S: u32 = 64 << 10;
 const PAUSE_FACTOR: u32 = 10;
 
 /// A verified snapshot of a learner's state without the keys.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct KeylessState {

@@ -63,7 +63,6 @@ pub struct Verified {
 }
 
 /// A reader that decompresses its input if the input is compressed with gzip.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Unpacked<R>(Packing<R>);
 
@@ -120,7 +119,6 @@ pub struct Reader<R> {
 
 /// Copies a stream into an anonymous temporary file, so that the data can be read twice or out of
 /// order.
-#[doc(hidden)]
 pub fn spool(input: impl Read) -> io::Result<File> {
     let no_space = |error: io::Error| {
         let folder = std::env::temp_dir();
@@ -144,7 +142,6 @@ impl Reader<File> {
     }
 
     /// Like [`Reader::open`], but for an open file that is positioned at its start.
-    #[doc(hidden)]
     pub fn of_file(file: File) -> Result<Reader<File>, ReadError> {
         let mut start = [0; SIGNATURE_BYTES];
         if file.read_exact_at(&mut start, 0).is_err() || !is_bbolt(&start) {
@@ -201,20 +198,17 @@ impl<R: Read> Reader<R> {
 
     /// The additional bcrypt hashes of users' passwords, which snapshots in etcd's format need.
     /// They are known before the first record is returned.
-    #[doc(hidden)]
     pub fn etcd_passwords(&self) -> Vec<EtcdPassword> {
         self.etcd().map_or_else(|| self.contents.etcd_passwords(), |state| state.etcd_passwords.clone())
     }
 
     /// The Raft term of an etcd snapshot, or 0 if the snapshot has none. Returns `None` for a Synod
     /// backup.
-    #[doc(hidden)]
     pub fn etcd_term(&self) -> Option<u64> {
         self.etcd().map(|state| state.term)
     }
 
     /// Messages about the file for the operator. The list is complete after the last chunk.
-    #[doc(hidden)]
     pub fn notes(&self) -> Vec<String> {
         let flaws = self.flaws().iter().map(|flaw| (Level::Warning, flaw.to_string()));
         self.leveled_notes().into_iter().chain(flaws).map(|(level, note)| level.worded(&note)).collect()
@@ -272,7 +266,6 @@ impl<R: Read> Reader<R> {
 
     /// The limit on the size of a value in bytes, if an operator had raised it above the cluster's
     /// initial limit, and otherwise 0. It is known before the first record is returned.
-    #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         let own = self.etcd().map_or(self.contents.raised_value_bytes(), |state| state.raised_value_bytes);
         own.max(self.replay.as_ref().map_or(0, Replay::raised_value_bytes))
@@ -300,7 +293,6 @@ impl<R: Read> Reader<R> {
     /// Up to two cluster IDs: the cluster that the backup was taken from, and then the cluster from
     /// which that one was restored or recovered. Unknown IDs are left out. Unlike `origin`, this
     /// names the cluster even if `etcdutl` has bumped the revision.
-    #[doc(hidden)]
     pub fn sources(&self) -> Vec<ClusterId> {
         let own = self.facts().map_or(self.contents.origin().cluster_id, |facts| facts.cluster);
         own.into_iter().chain(self.lineage().and_then(|lineage| lineage.source)).collect()

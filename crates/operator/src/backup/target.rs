@@ -130,7 +130,6 @@ impl PartialFile {
 }
 
 /// Makes the names in a directory durable, if its file system can.
-#[doc(hidden)]
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
     match File::open(directory)?.sync_all() {
         Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) => {

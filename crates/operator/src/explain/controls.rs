@@ -15,7 +15,6 @@ use crate::rpc::Connection;
 use crate::scoped_cluster::ScopedCluster;
 
 /// The recent control messages of a cluster.
-#[doc(hidden)]
 #[derive(Debug, Default, Serialize)]
 pub struct ControlTrace {
     /// The recorded messages. Repeated messages form one `Run`. The list is sorted by the time of
@@ -38,7 +37,6 @@ struct Run {
 }
 
 /// Collects the control messages from every process.
-#[doc(hidden)]
 pub async fn control_trace(cluster: &ScopedCluster) -> Result<ControlTrace, ExplainError> {
     let ask = |mut connection: Connection| async move { connection.control_trace().await };
     let answers = cluster.poller_of_all(TIMEOUT).once(ask).await;

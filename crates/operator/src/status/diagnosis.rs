@@ -52,16 +52,13 @@ pub struct Diagnosis {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unhealthy: BTreeMap<String, String>,
     /// The memory usage of each learner's process.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub memory: BTreeMap<String, MemoryReport>,
     /// The integrity of each process's files.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub scrubs: BTreeMap<String, ScrubReport>,
     /// The warnings that don't make a process unhealthy, each with the names of the processes that
     /// report it.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub warnings: BTreeMap<String, Vec<String>>,
     /// Whether the members communicate with each other without TLS. Their gateways may still use

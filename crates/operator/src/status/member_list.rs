@@ -27,7 +27,6 @@ pub(super) fn members(roster: &Roster) -> Vec<Member> {
 
 /// Returns the storage quota that a member will set at its next start, because all voting members
 /// have that value in `--quota-backend-bytes`.
-#[doc(hidden)]
 pub fn quota_of_flags(roster: &Roster) -> Option<u64> {
     let members = members(roster);
     let mut voters = members.iter().filter(|member| !roster.announces(AcceptorId(member.number)));

@@ -82,7 +82,6 @@ impl ClusterStatus {
     }
 
     /// What to do if no acceptor is formed, although a learner has data: the cluster isn't new.
-    #[doc(hidden)]
     pub fn loss_of_acceptors(&self) -> Option<String> {
         let has_data = |it: &&Process| matches!(it.state, Some(State::Learner { applied: 1.., .. }));
         let empty = self

@@ -64,7 +64,6 @@ pub struct Overview {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loading: Option<Loading>,
     /// Whether the cluster serves, what may fail, and what is wrong.
-    #[doc(hidden)]
     pub assessment: Assessment,
 }
 
@@ -334,7 +333,6 @@ impl Display for Versions {
 impl Overview {
     /// The reasons why the cluster doesn't serve, or why members aren't healthy. Observers are
     /// ignored.
-    #[doc(hidden)]
     pub fn defects(&self) -> Vec<String> {
         self.assessment.defects().map(ToString::to_string).collect()
     }

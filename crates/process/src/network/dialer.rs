@@ -135,7 +135,6 @@ enum DialError {
 impl Network {
     /// The other members for which `file` has no address, or a wrong one. `file` defaults to the
     /// cluster file with which the process started.
-    #[doc(hidden)]
     pub fn unlisted_members(&self, file: Option<&synod_protocol::Cluster>) -> Vec<NodeId> {
         let is_listed = |node: NodeId, recorded: &str| {
             let Some(listed) = file.unwrap_or(&self.file).address(node) else { return false };
@@ -150,7 +149,6 @@ impl Network {
     }
 
     /// The connected members that this process has dialed, each with the dialed address.
-    #[doc(hidden)]
     pub fn connected_dials(&self) -> Vec<(NodeId, String)> {
         let connected = self.dials.iter().filter(|(node, _)| self.is_connected(**node));
         connected.map(|(node, dial)| (*node, dial.address.clone())).collect()
@@ -702,7 +700,6 @@ impl Network {
 
     /// Tells this role which cluster its server belongs to. A server calls this before the first
     /// step. `cluster` is the cluster of the server's data, or `None` if it has no data.
-    #[doc(hidden)]
     pub fn tie_to_server(&mut self, name: ClusterName, cluster: Option<Profile>) {
         // An acceptor's cluster is determined only by its own disk.
         let cluster = if matches!(self.node, NodeId::Acceptor(_)) { None } else { cluster };
@@ -743,7 +740,6 @@ impl Network {
     /// The *introduction*: a description of this process's cluster, which it sends along with its
     /// first frame. `dialed` is the address of an outbound connection, or `None` for an inbound
     /// connection.
-    #[doc(hidden)]
     pub fn introduction(&self, dialed: Option<&str>) -> Introduction {
         Introduction {
             name: self.neighbours.name().clone(),
@@ -757,7 +753,6 @@ impl Network {
 
     /// Records the introduction that came with a peer's reply. Call this before passing on the
     /// reply itself.
-    #[doc(hidden)]
     pub fn on_introduction(&mut self, connection: ConnectionId, introduction: &Introduction) {
         if let Some(handshake) = self.handshakes.get(connection) {
             self.neighbours.record(handshake.to, &handshake.address, introduction.profile());

@@ -73,7 +73,6 @@ pub enum AdminCommand {
 }
 
 /// One revision of the source store, which [`Follow`](AdminCommand::Follow) replays.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FollowStep {
     /// Puts and deletes.
@@ -92,7 +91,6 @@ pub enum FollowStep {
 /// The result is `slot - 1`, whereas an ordinary renewal records `slot` itself. The importer
 /// detects an ordinary renewal by a change in the recorded slot. If both recorded `slot`, it would
 /// miss a renewal that follows `Prolong` in the same slot.
-#[doc(hidden)]
 pub fn prolonged_at(slot: Slot) -> Slot {
     Slot(slot.0.saturating_sub(1))
 }

@@ -158,7 +158,6 @@ impl PlacementEdits {
     }
 
     /// The members whose locations override the cluster file, with those locations.
-    #[doc(hidden)]
     pub fn overrides(&self) -> impl Iterator<Item = (NodeId, &Location)> {
         let all = self.members.iter().map(|(node, (_, location))| (*node, location));
         all.filter(|(_, location)| **location != Location::default())

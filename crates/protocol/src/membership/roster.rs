@@ -51,7 +51,6 @@ pub struct Roster {
 ///
 /// The metadata is stored in `addresses`, under client IDs. That keeps it compatible with every
 /// release, because all releases store and forward such entries, and never connect to them.
-#[doc(hidden)]
 impl Roster {
     const ANNOTATION: NodeId = NodeId::Client(ClientId(0));
     const ANCESTRY: NodeId = NodeId::Client(ClientId(u64::MAX));

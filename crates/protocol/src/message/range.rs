@@ -132,7 +132,6 @@ impl RangeQuery {
     /// Asks for the limit on the size of a value, if an operator has raised it. The reply has the
     /// limit as the count of a [`RangePage`], or 0 if the limit was never raised. The query needs
     /// no permissions.
-    #[doc(hidden)]
     pub fn raised_value_limit() -> RangeQuery {
         RangeQuery { limit: RangeQuery::LIMIT_FOR_SIZES, ..RangeQuery::read_barrier(0) }
     }
@@ -149,7 +148,6 @@ impl RangeQuery {
     }
 
     /// Like [`RangeQuery::rights`], but asks for only one user and no roles.
-    #[doc(hidden)]
     pub fn user(name: &str, consistency: Consistency) -> RangeQuery {
         let keys = KeyRange::one(Bytes::copy_from_slice(name.as_bytes()));
         RangeQuery { keys, ..RangeQuery::rights(consistency) }
@@ -158,7 +156,6 @@ impl RangeQuery {
     /// Changes a query for users and roles, so that the reply has each password's
     /// [bcrypt hash](crate::rights::EtcdPassword) instead of Synod's own hash. Below cluster
     /// version 5, the reply still has Synod's own hashes.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_etcd_passwords(self) -> RangeQuery {
         RangeQuery { limit: 1, ..self }
@@ -166,14 +163,12 @@ impl RangeQuery {
 
     /// Changes the query so that it returns all keys of its range, with each value replaced by its
     /// length as four little-endian bytes.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_sizes(self) -> RangeQuery {
         RangeQuery { want: QueryKind::Keys, limit: RangeQuery::LIMIT_FOR_SIZES, ..self }
     }
 
     /// Whether this query was made by [`RangeQuery::with_sizes`].
-    #[doc(hidden)]
     pub fn wants_sizes(&self) -> bool {
         self.want == QueryKind::Keys && self.limit == RangeQuery::LIMIT_FOR_SIZES
     }
@@ -197,7 +192,6 @@ impl RangeQuery {
     /// of a [`RangePage`]. The number is at least that of any roster that a quorum has recorded,
     /// because a quorum read restarts when it learns of a newer roster. The query needs cluster
     /// version 4 or later.
-    #[doc(hidden)]
     pub fn roster_number(id: u64) -> RangeQuery {
         RangeQuery { id, ..RangeQuery::without_keys(QueryKind::Gateways, Consistency::Linearizable) }
     }
@@ -273,11 +267,9 @@ impl QueryResult {
 
     /// A `Busy` that doesn't mean overload. The learner has done one step of the request, and the
     /// client should ask again immediately for the next step.
-    #[doc(hidden)]
     pub const RETRY_AT_ONCE: QueryResult = QueryResult::Busy { retry_ms: 1 };
 
     /// Whether the learner has served the request, or done a step of it.
-    #[doc(hidden)]
     pub fn is_progress(&self) -> bool {
         !matches!(self, QueryResult::Busy { retry_ms: 2.. })
     }

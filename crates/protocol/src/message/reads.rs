@@ -103,7 +103,6 @@ pub struct ReadsBuilder {
 
 impl ReadsBuilder {
     /// A builder with space for so many reads of short keys.
-    #[doc(hidden)]
     pub fn with_capacity(reads: usize) -> ReadsBuilder {
         ReadsBuilder { headers: Vec::with_capacity(reads), keys: Vec::with_capacity(16 * reads) }
     }
@@ -224,7 +223,6 @@ impl ReadReplies {
     }
 
     /// The id of each reply, and the length of its value.
-    #[doc(hidden)]
     #[inline]
     pub fn sizes(&self) -> impl Iterator<Item = (u64, u32)> {
         self.headers.iter().map(|header| match header.found {

@@ -294,7 +294,6 @@ fn not_served_message(refused_by: NodeId, from: NodeId) -> String {
 
 impl HandshakeRefusal {
     /// The error message of the refusal, followed by any remedy for this deployment.
-    #[doc(hidden)]
     pub fn worded(&self, deployment: Deployment) -> String {
         let remedy = match self {
             HandshakeRefusal::NotReady { .. } => Some(Remedy::Form),
@@ -305,7 +304,6 @@ impl HandshakeRefusal {
     }
 
     /// Whether healthy processes briefly give this refusal while they start, join or stop.
-    #[doc(hidden)]
     pub fn is_routine(&self) -> bool {
         matches!(self, HandshakeRefusal::NotReady { .. } | HandshakeRefusal::NotServed { .. })
     }
@@ -338,7 +336,6 @@ pub struct StopOrder {
 
 impl StopOrder {
     /// The fatal error with which the acceptor stops when it gets this order.
-    #[doc(hidden)]
     pub fn halt(&self) -> Halt {
         let StopOrder { disk, known, told, .. } = self;
         HaltCause::LostVotes.because(format!(

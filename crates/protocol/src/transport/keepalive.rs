@@ -22,7 +22,6 @@ const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// A longer time between pings, which daemons use while their latest round trips differ by less
 /// than `STEADY_SPREAD`. It saves CPU, because daemons have many connections, and each ping wakes
 /// two processes.
-#[doc(hidden)]
 pub const STEADY_PING_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_SPREAD: Duration = Duration::from_millis(10);
 /// How long a client waits for a daemon's pong, in addition to twice the usual round trip (see
@@ -100,7 +99,6 @@ impl Keepalive {
 
     /// Raises the timeout to at least `timeout`. Closing the connection to the leader starts an
     /// election, so the timeout for that connection must not be shorter than the election timeout.
-    #[doc(hidden)]
     #[must_use]
     pub fn at_least(self, timeout: Duration) -> Keepalive {
         let timeout = self.timeout.max(timeout);
@@ -143,7 +141,6 @@ impl Keepalive {
     }
 
     /// Reschedules the next ping. The timeout of an outstanding ping doesn't change.
-    #[doc(hidden)]
     pub fn set_next_ping(&mut self, at: Duration) {
         self.next_ping_at = at;
     }

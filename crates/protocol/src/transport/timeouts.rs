@@ -40,20 +40,16 @@ const MAX_CHECK_MS: u64 = 500;
 const MIN_UNREQUESTED_MS: u64 = 1_250;
 
 /// The maximum time that slow disks add to a timeout.
-#[doc(hidden)]
 pub const MAX_DISK_DELAY: Duration = Duration::from_millis(2 * MAX_ROUND_TRIP_MS);
 /// The longest time for which a leader continues a membership change after the requests for it have
 /// stopped. This doesn't apply to a change that can no longer be aborted.
-#[doc(hidden)]
 pub const UNREQUESTED_CHANGE: Duration = Duration::from_secs(3);
 /// How long a member waits after it has failed to join, or to replace its disk. Other membership
 /// changes can proceed during this pause.
-#[doc(hidden)]
 pub const JOIN_RETRY: Duration = Duration::from_secs(6);
 /// A stuck role, or an acceptor whose vote doesn't count, makes its member unhealthy only after
 /// this long. The grace period keeps an election or a slow sync from being reported as a health
 /// problem.
-#[doc(hidden)]
 pub const HEALTH_GRACE: Duration = Duration::from_secs(3);
 
 /// Round-trip times to a process's peers, rounded down to whole milliseconds. So they are normally

@@ -56,7 +56,6 @@ struct Entry<'a> {
 /// Like [`encode_frame`](super::encode_frame), for the reply to query `id` with this page. Leaves
 /// out the page's large values, and returns each of them with the offset in `out` at which it
 /// belongs.
-#[doc(hidden)]
 pub fn encode_page<'a>(
     id: u64,
     slot: Slot,

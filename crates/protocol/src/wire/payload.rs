@@ -12,7 +12,6 @@ use crate::value::Value;
 /// A message or a record with values in it.
 pub trait Payload: Serialize + DeserializeOwned {
     /// Decodes some large heads into messages that share their memory.
-    #[doc(hidden)]
     const DECODE_SHARED: Option<fn(&Bytes) -> Option<Self>> = None;
     /// Visits every value, in the order of serialisation.
     fn values<'a>(&'a self, visit: &mut dyn FnMut(&'a Value));

@@ -26,7 +26,6 @@ impl History {
     /// Returns about `max_bytes` of consecutive pages that end at `end`, newest first. Changes up
     /// to the revision `floor` are omitted (this is unrelated to the acceptors' floor). On success
     /// there is at least one page.
-    #[doc(hidden)]
     pub fn pages_before(
         &self,
         mut end: EntryOffset,
@@ -68,13 +67,11 @@ impl History {
     }
 
     /// See [`HistoryStore::older_end`](super::HistoryStore::older_end).
-    #[doc(hidden)]
     pub fn older_end(&self) -> Option<OlderEnd> {
         self.store.as_ref()?.older_end()
     }
 
     /// See [`HistoryStore::prepend`](super::HistoryStore::prepend).
-    #[doc(hidden)]
     pub fn prepend(&self, pages: Vec<Page>) {
         if let Some(store) = &self.store {
             store.prepend(pages);

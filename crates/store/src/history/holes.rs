@@ -166,7 +166,6 @@ impl History {
     }
 
     /// How far the oldest hole has been filled. `None` if no deletes are pending.
-    #[doc(hidden)]
     pub fn hole_progress(&self) -> Option<EntryOffset> {
         self.holes.open.front().map(|hole| hole.filling.to.spot)
     }

@@ -168,7 +168,6 @@ impl Page {
 
     /// Whether a page that begins at `next` directly follows this page. Times aren't compared,
     /// because learners may record different times for the same position.
-    #[doc(hidden)]
     pub fn ends_at(&self, next: HistoryPosition) -> bool {
         self.head.to.spot == next.spot && self.head.to.revision == next.revision
     }

@@ -186,7 +186,6 @@ impl Replay {
     }
 
     /// The maximum size of a value in bytes, if the replayed slots have raised it. Otherwise 0.
-    #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         self.raised_value_bytes
     }

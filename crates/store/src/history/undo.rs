@@ -78,7 +78,6 @@ impl IndexReader<'_> {
     /// Like [`IndexReader::undo`], but also returns `None` if the search for a single key has used
     /// up the budget. Advances `request.revision` past the part of the history that doesn't affect
     /// the result. The next call must continue from there.
-    #[doc(hidden)]
     pub fn undo_resumable(
         self,
         request: &mut UndoRequest<'_>,

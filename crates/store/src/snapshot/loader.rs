@@ -186,7 +186,6 @@ impl<S: Storage> SnapshotLoader<S> {
     }
 
     /// [`StateMachine::memory_bytes`] of the state that has been loaded so far.
-    #[doc(hidden)]
     pub fn memory_bytes(&self) -> u64 {
         self.storage.memory_bytes() + self.leases.memory_bytes() + self.sessions.memory_bytes()
     }
@@ -212,7 +211,6 @@ impl<S: Storage> SnapshotLoader<S> {
     }
 
     /// The storage with the keys loaded so far.
-    #[doc(hidden)]
     pub fn storage(&self) -> &S {
         &self.storage
     }

@@ -44,7 +44,6 @@ impl SnapshotReader {
 
     /// A reader that expects a [keyless snapshot](crate::StateMachine::keyless_snapshot), whose
     /// header counts the keys but which contains none of them.
-    #[doc(hidden)]
     pub fn keyless() -> SnapshotReader {
         SnapshotReader(SnapshotLoader::without_limits(RecordSink::default()).expecting_no_keys())
     }
@@ -69,7 +68,6 @@ impl SnapshotReader {
 
     /// The bcrypt hashes of the passwords, which are needed to export a snapshot in etcd's format.
     /// Known once the first key has been read.
-    #[doc(hidden)]
     pub fn etcd_passwords(&self) -> Vec<synod_protocol::rights::EtcdPassword> {
         self.0.authorizer().etcd_passwords().collect()
     }
@@ -81,7 +79,6 @@ impl SnapshotReader {
 
     /// The maximum size of a value in bytes, if a command has raised it, and otherwise 0. Known
     /// once the first key has been read.
-    #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         self.0.apply_state().raised_value_bytes
     }
@@ -115,7 +112,6 @@ impl SnapshotReader {
     }
 
     /// The revision of the state; known after the first chunk.
-    #[doc(hidden)]
     pub fn revision(&self) -> Revision {
         self.0.apply_state().revision
     }

@@ -15,7 +15,6 @@ use super::session_merge::{Reread, SessionMerge};
 use crate::storage::{KeylessSnapshot, RecordRef, Storage};
 
 /// The main fields of the header of a snapshot or delta.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotHead {
     /// The state's applied slot.
@@ -37,12 +36,10 @@ impl SnapshotHead {
 /// A storage that discards all keys, and holds only a count. The loader checks that its storage has
 /// as many keys as the header states. So the splitter sets the count from each header, which makes
 /// that check pass.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyCount(u64);
 
 /// One output of a [`SnapshotSplitter`].
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum SplitPart<'a> {
     /// The cluster version that has been read so far. A later delta may raise it, but never lowers
@@ -59,7 +56,6 @@ pub enum SplitPart<'a> {
 ///
 /// The last delta holds all metadata, except for the sessions that it didn't change. The splitter
 /// gets those by reading the snapshot and the earlier deltas again, a few sessions at a time.
-#[doc(hidden)]
 pub struct SnapshotSplitter {
     /// The number of snapshots and deltas whose header hasn't been passed to `push` yet.
     remaining: usize,

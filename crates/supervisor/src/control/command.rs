@@ -22,7 +22,6 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A command for a supervisor that was started with `up` or `chaos`.
-#[doc(hidden)]
 #[derive(Debug, Subcommand)]
 #[non_exhaustive]
 pub enum ControlCommand {
@@ -66,7 +65,6 @@ pub enum ControlCommand {
     Wipe(DataFault),
 }
 
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct DataFault {
     /// An acceptor or learner, such as a2 or l1
@@ -85,7 +83,6 @@ impl DataFault {
     }
 }
 
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct Processes {
     /// Names such as a1, p2, l3, `leader` or `all`, with spaces or commas between them
@@ -95,7 +92,6 @@ pub struct Processes {
     supervisor: WhichSupervisor,
 }
 
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct Ps {
     /// Output format
@@ -113,7 +109,6 @@ enum Format {
     Json,
 }
 
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct Exec {
     #[command(flatten)]

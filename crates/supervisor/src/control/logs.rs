@@ -22,7 +22,6 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 /// timestamps to merge by, so it is shown only if the user names it.
 const SUPERVISOR: &str = "supervisor";
 
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct Logs {
     /// Names such as a1, `gateway`, or `supervisor` after --detach [default: all daemons]

@@ -29,7 +29,6 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two searches.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
 
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct WhichSupervisor {
     /// The supervisor's data directory [default: that of the cluster that `synod` would use]
