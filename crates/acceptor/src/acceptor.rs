@@ -82,7 +82,7 @@ impl Acceptor {
     }
 
     /// The size in bytes of the largest vote that didn't fit since the last call, or 0 if all did.
-    pub fn take_wanted_bytes(&mut self) -> u64 {
+    pub(crate) fn take_wanted_bytes(&mut self) -> u64 {
         self.free_space.take_wanted_bytes()
     }
 

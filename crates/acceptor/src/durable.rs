@@ -158,7 +158,7 @@ impl Durable {
     }
 
     /// The state in a segment's head. The votes from the floor on follow as records.
-    pub fn from_head(head: Head) -> Durable {
+    pub(crate) fn from_head(head: Head) -> Durable {
         Durable { head, votes: BTreeMap::new(), memory_bytes: 0, evicted: Slot::ZERO }
     }
 
@@ -179,7 +179,7 @@ impl Durable {
 
     /// Drops values from memory, lowest slots first, until at most `max_bytes` are left. Call it
     /// only when every applied record is on disk: the values are read from there again.
-    pub fn evict(&mut self, max_bytes: u64) {
+    pub(crate) fn evict(&mut self, max_bytes: u64) {
         while self.memory_bytes > max_bytes {
             let Some((slot, voted)) = self.votes.range_mut(self.evicted.next()..).next() else { break };
             self.evicted = *slot;

@@ -50,7 +50,7 @@ impl StoredVote {
     }
 
     /// The value for a message, or a hole of its length if it is on disk.
-    pub fn to_send(&self) -> Value {
+    pub(crate) fn to_send(&self) -> Value {
         match self {
             StoredVote::Memory(value) => value.clone(),
             StoredVote::Disk { bytes, .. } => Value::hole(*bytes),

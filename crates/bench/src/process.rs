@@ -78,7 +78,7 @@ impl Process {
     }
 
     /// The process's peak RSS, in bytes.
-    pub fn peak_rss_bytes(&self) -> u64 {
+    pub(crate) fn peak_rss_bytes(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
         let kib =
             status.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
@@ -155,7 +155,7 @@ impl Usage {
 }
 
 /// The resource usage of these processes and of this one, summed by kind.
-pub fn usage_by_kind(processes: &[Process]) -> BTreeMap<ProcessKind, Usage> {
+pub(crate) fn usage_by_kind(processes: &[Process]) -> BTreeMap<ProcessKind, Usage> {
     let own = (ProcessKind::Client, std::process::id());
     let mut all = BTreeMap::new();
     for (kind, pid) in processes.iter().map(|process| (process.part, process.pid())).chain([own]) {
@@ -181,7 +181,7 @@ fn waits(pid: u32) -> u64 {
 /// Bytes that a disk has read and written since the machine's start, for all processes. (The
 /// kernel's numbers for one process count whole pages in memory: many times what reaches the disk.)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskUsage {
+pub(crate) struct DiskUsage {
     /// Bytes read.
     pub read_bytes: u64,
     /// Bytes written.
@@ -190,7 +190,7 @@ pub struct DiskUsage {
 
 impl DiskUsage {
     /// The usage of the disk that holds `path`; `None` if the kernel doesn't report it.
-    pub fn of(path: &Path) -> Option<DiskUsage> {
+    pub(crate) fn of(path: &Path) -> Option<DiskUsage> {
         let device = rustix::fs::stat(path).ok()?.st_dev;
         let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
         let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
@@ -204,7 +204,7 @@ impl DiskUsage {
 ///
 /// # Errors
 /// If there aren't enough.
-pub fn free_ports(count: usize) -> Result<Vec<u16>> {
+pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
     let listeners: Vec<TcpListener> = (0..count)
         .map(|_| TcpListener::bind("127.0.0.1:0"))
         .collect::<std::io::Result<_>>()

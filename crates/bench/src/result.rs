@@ -87,7 +87,7 @@ impl Outcome {
     }
 
     /// The median of several rounds of one case on one system; `None` without rounds.
-    pub fn median(rounds: &[Outcome]) -> Option<Outcome> {
+    pub(crate) fn median(rounds: &[Outcome]) -> Option<Outcome> {
         let first = rounds.first()?;
         let of = |number: fn(&Outcome) -> f64| median(rounds.iter().map(number).collect());
         let speeds = rounds.iter().map(|round| round.ops_per_s);

@@ -31,7 +31,7 @@ const REQUIREMENTS: &str = "system calls are counted by `perf` (Debian: linux-pe
 
 /// The counted system calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SyscallCounts {
+pub(crate) struct SyscallCounts {
     /// All system calls.
     pub all: u64,
     /// Those that sync a file.
@@ -40,7 +40,7 @@ pub struct SyscallCounts {
 
 /// A counter that runs until it is stopped.
 #[derive(Debug)]
-pub struct SyscallCounter {
+pub(crate) struct SyscallCounter {
     child: Child,
     /// Parses the counter's output.
     parse: fn(&str) -> Option<SyscallCounts>,
@@ -52,7 +52,7 @@ impl SyscallCounter {
     ///
     /// # Errors
     /// If neither tool is installed and permitted.
-    pub async fn start(pids: &[u32], dir: &Path) -> Result<SyscallCounter> {
+    pub(crate) async fn start(pids: &[u32], dir: &Path) -> Result<SyscallCounter> {
         let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
         let mut perf = Command::new("perf");
         let file = dir.join("perf.csv");
@@ -75,7 +75,7 @@ impl SyscallCounter {
     ///
     /// # Errors
     /// If the counter's output can't be read.
-    pub fn stop(mut self) -> Result<SyscallCounts> {
+    pub(crate) fn stop(mut self) -> Result<SyscallCounts> {
         // On SIGINT the tool prints its counts. If it has already exited, its output says why.
         let _ended = kill_process(Pid::from_child(&self.child), Signal::INT);
         self.child.wait()?;

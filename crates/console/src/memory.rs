@@ -28,6 +28,7 @@ const VARIABLE: &str = "SYNOD_MEMORY_BYTES";
 pub struct Usage {
     /// The limit, or `u64::MAX` if there is no limit.
     pub limit_bytes: u64,
+    /// The memory that the process uses.
     pub used_bytes: u64,
 }
 

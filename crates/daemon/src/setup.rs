@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -212,7 +212,7 @@ impl Setup {
     }
 
     /// Locks the data directory at `path`, creating it when absent, and lets `read` recover from
-    /// it. Transient I/O errors are retried. See also [`Setup::with_data_dir`].
+    /// it. Transient I/O errors are retried.
     pub fn open_data<T, E: Into<ClassifiedError>>(
         self,
         path: &Path,
@@ -243,12 +243,6 @@ impl Setup {
     /// Has the status and the metrics report a file that the start has found corrupt.
     pub fn report_corruption(&self, file: String) {
         self.scrubs.record_corruption(file);
-    }
-
-    /// Registers the data directory: that of the file `lock`, which this process has locked. Other
-    /// users lose their access, and the process exits if the directory disappears.
-    pub fn with_data_dir(self, lock: PathBuf) -> Result<Setup, Failure> {
-        Ok(Setup { data: Some(DataDir::adopt(self.node, lock)?), ..self })
     }
 
     /// The role's data shows that the cluster has at least this version.

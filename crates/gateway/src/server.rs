@@ -285,7 +285,7 @@ impl Server {
     }
 
     /// Whether the cluster has a leader. Becomes false only after some seconds without a leader.
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.membership.poller().has_leader()
     }
 

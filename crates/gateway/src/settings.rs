@@ -67,7 +67,7 @@ pub fn url(text: &str) -> Result<String, String> {
 }
 
 /// The file that a `unix://` or `unixs://` URL names.
-pub fn socket_path(url: &str) -> Option<&str> {
+pub(crate) fn socket_path(url: &str) -> Option<&str> {
     syntax::socket_path(url)
 }
 

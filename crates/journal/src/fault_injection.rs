@@ -26,7 +26,7 @@ const UNSYNCED_PREFIX: &str = "held-";
 /// The faults that a [`FaultyDisk`] injects, in addition to losing unsynced data when the process
 /// is killed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskFaults {
+pub(crate) struct DiskFaults {
     /// `full`: no file can grow.
     pub is_full: bool,
     /// `lies`: a sync does nothing, but reports success.
@@ -37,7 +37,7 @@ pub struct DiskFaults {
 
 impl DiskFaults {
     /// Parses the words of a `.harsh` file. Unknown words are ignored.
-    pub fn read(text: &str) -> DiskFaults {
+    pub(crate) fn read(text: &str) -> DiskFaults {
         let has = |word| text.split_whitespace().any(|found| found == word);
         let slow = text.split_whitespace().find_map(|word| word.strip_prefix("slow=")?.parse().ok());
         DiskFaults { is_full: has("full"), lies: has("lies"), slow_ms: slow.unwrap_or(0) }

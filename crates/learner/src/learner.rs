@@ -114,7 +114,7 @@ impl<S: Storage> Learner<S> {
 
     /// Lets this learner fetch missing history from its peers, and serve its own history to them.
     /// Call this after [`Learner::keep_history_on`].
-    pub fn enable_backfill(&mut self) {
+    pub(crate) fn enable_backfill(&mut self) {
         self.history.enable_backfill(&mut self.state);
     }
 
@@ -227,25 +227,25 @@ impl<S: Storage> Learner<S> {
 
     /// Begins a checkpoint even if none is due, such as the last one before the process exits.
     /// Returns `None` if there is nothing to save, or if no checkpoint can begin at the moment.
-    pub fn last_checkpoint(&mut self) -> Option<Checkpoint<S::Snapshot>> {
+    pub(crate) fn last_checkpoint(&mut self) -> Option<Checkpoint<S::Snapshot>> {
         let checkpoint = self.checkpoints.begin(&mut self.state)?;
         self.history.on_checkpoint(checkpoint.image.state_hash());
         Some(checkpoint)
     }
 
     /// Whether a checkpoint is being made durable.
-    pub fn is_writing_checkpoint(&self) -> bool {
+    pub(crate) fn is_writing_checkpoint(&self) -> bool {
         self.checkpoints.is_writing()
     }
 
     /// Makes a new learner pause its download of the state only while clients are writing, so that
     /// it joins a quiet cluster at full speed.
-    pub fn join_by_load(&mut self) {
+    pub(crate) fn join_by_load(&mut self) {
         self.snapshot_receiver.follow_load();
     }
 
     /// The rate limit of the checkpoint that is being written, in bytes per second.
-    pub fn checkpoint_bytes_per_s(&self) -> u64 {
+    pub(crate) fn checkpoint_bytes_per_s(&self) -> u64 {
         self.checkpoints.bytes_per_s(&self.state)
     }
 
@@ -256,26 +256,26 @@ impl<S: Storage> Learner<S> {
 
     /// Whether both the state and its last checkpoint have reached this cluster version. Always
     /// true for versions 1 and 2, which the state doesn't record.
-    pub fn has_checkpointed(&self, version: ClusterVersion) -> bool {
+    pub(crate) fn has_checkpointed(&self, version: ClusterVersion) -> bool {
         version < ClusterVersion::V3
             || (self.state.machine.cluster_version() >= Some(version) && self.checkpoints.has_version())
     }
 
     /// The peers whose state hashes differ from this learner's, each with the lowest slot known to
     /// differ. The list is empty unless this learner suspects that its own state has diverged.
-    pub fn suspected_divergence(&self) -> Vec<(LearnerId, Slot)> {
+    pub(crate) fn suspected_divergence(&self) -> Vec<(LearnerId, Slot)> {
         if self.state.suspects_divergence { self.divergence.differing(&self.state) } else { Vec::new() }
     }
 
     /// Whether the operator has declared this learner's state wrong. If so, the learner is about to
     /// halt.
-    pub fn is_declared_wrong(&self) -> bool {
+    pub(crate) fn is_declared_wrong(&self) -> bool {
         self.divergence.is_declared_wrong()
     }
 
     /// Restores the result of [`Learner::suspected_divergence`] from before a restart, so that the
     /// learner keeps suspecting its state.
-    pub fn suspect_divergence(&mut self, peers: &[(LearnerId, Slot)]) {
+    pub(crate) fn suspect_divergence(&mut self, peers: &[(LearnerId, Slot)]) {
         self.divergence.resume(peers);
         self.state.suspects_divergence |= !peers.is_empty();
     }

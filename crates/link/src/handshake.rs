@@ -19,9 +19,7 @@ use crate::tls::{self, Credentials, Mismatch, certified_name, credentials, gatew
 use synod_protocol::cluster::Protection;
 use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::rights::Actor;
-use synod_protocol::transport::handshake::{
-    self, CallbackRequest, Greeting, HandshakeRefusal, Hello, Members, StopOrder,
-};
+use synod_protocol::transport::handshake::{self, Greeting, HandshakeRefusal, Hello, Members, StopOrder};
 use synod_protocol::wire::{self, WireError};
 use synod_protocol::{ClientId, Cluster, Introduction, NodeId, Profile};
 use tokio::net::TcpStream;
@@ -31,7 +29,7 @@ use tokio_util::codec::LengthDelimitedCodecError;
 pub(crate) const HTTP_PREFIX: &[u8; 4] = b"GET ";
 
 /// Connects to `to` at this address, and sends the first greeting.
-pub async fn send_greeting(
+pub(crate) async fn send_greeting(
     cluster: &Cluster,
     to: NodeId,
     address: &str,
@@ -134,16 +132,6 @@ pub async fn send_stop(
 ) -> Result<(), LinkError> {
     let (to, address) = (hello.to, cluster.address(hello.to).unwrap_or_default());
     with_timeout(timeout, send_greeting(cluster, to, address, &Greeting::Stop(hello, stop))).await.map(drop)
-}
-
-/// The callback: asks a node which of these dial attempts it made. Returns their numbers.
-pub async fn call_back(
-    cluster: &Cluster,
-    request: CallbackRequest,
-    timeout: Duration,
-) -> Result<Vec<u64>, LinkError> {
-    let (reply, _) = request_reply(cluster, request.to, Greeting::AskBack(request), timeout).await?;
-    if let Greeting::Made(numbers) = reply { Ok(numbers) } else { Err(LinkError::OutOfTurn) }
 }
 
 /// Asks `to` for the roster in force, as far as it knows.

@@ -35,7 +35,7 @@ pub use error::LinkError;
 pub use evidence::Evidence;
 pub use handshake::{
     Accepted, PendingLink, accept_detached, accept_gateway_socket, accept_gateway_unix_socket, accept_socket,
-    call_back, fetch_members, send_greeting, send_introduced, send_stop, with_timeout,
+    fetch_members, send_introduced, send_stop, with_timeout,
 };
 pub use listener::Listener;
 pub use local::{LocalPort, local_learner, over_network};

@@ -118,7 +118,7 @@ impl Outbox {
     }
 
     /// Adds a greeting.
-    pub fn push_greeting(&mut self, greeting: &Greeting) {
+    pub(crate) fn push_greeting(&mut self, greeting: &Greeting) {
         let start = self.heads.len();
         wire::encode_greeting(greeting, &mut self.heads);
         self.queue_heads(start);

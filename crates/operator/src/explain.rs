@@ -391,7 +391,7 @@ fn to_steps(matched_messages: &[MatchedMessage], corrections: &[i64]) -> Vec<Ste
 
 impl Step {
     /// The span's start and end, as far as they are known.
-    pub fn span_us(&self) -> (u64, u64) {
+    pub(crate) fn span_us(&self) -> (u64, u64) {
         match self {
             Step::Disk { from_us, to_us, .. } => (*from_us, *to_us),
             Step::Message { sent_us, arrived_us, .. } => {

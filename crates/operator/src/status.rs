@@ -329,7 +329,8 @@ async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
 }
 
 /// Works out the cluster's status from the answers. Pure.
-pub fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, String>)>) -> ClusterStatus {
+#[cfg(test)]
+fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, String>)>) -> ClusterStatus {
     let statuses = answers.iter().map(|(node, _, answer)| (*node, answer.clone())).collect();
     let facts = Facts::new(cluster.clone(), statuses, BTreeMap::new());
     let mut status = tabulate(&facts, answers);

@@ -24,10 +24,10 @@ pub(crate) mod pipeline;
 pub(crate) mod quorum_check;
 pub(crate) mod thrifty;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
+use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::membership::redundancy::{CAUGHT_UP_SLOTS, SpareDisks};
 use synod_protocol::message::{
     Accepted, Chosen, Fetch, PhaseName, ProposerStatus, ReconfigReply, ReconfigRequest, ToAcceptor, ToLearner,
@@ -104,7 +104,7 @@ impl Leader {
     }
 
     /// Logs that this proposer leads.
-    pub fn log_elected(&self) {
+    pub(crate) fn log_elected(&self) {
         info!(ballot = %self.ballot(), chosen = %self.pipeline.chosen(), "became the leader");
     }
 
@@ -147,12 +147,12 @@ impl Leader {
 
     /// Whether a Phase-2 quorum of acceptors has disk space for new votes, as far as the leader
     /// knows.
-    pub fn has_free_space(&self) -> bool {
+    pub(crate) fn has_free_space(&self) -> bool {
         self.progress.quorum_free_bytes() > 0
     }
 
     /// Sends new slots to the acceptors, and newly chosen ones to the learners.
-    pub fn send_ready(&mut self, subscribers: &mut Subscribers, tuning: &Tuning, effects: &mut Out) {
+    pub(crate) fn send_ready(&mut self, subscribers: &mut Subscribers, tuning: &Tuning, effects: &mut Out) {
         let entries = self.pipeline.open_slots(tuning, self.progress.quorum_free_bytes());
         if !entries.is_empty() {
             self.propose(entries, tuning, effects);
@@ -185,7 +185,7 @@ impl Leader {
     }
 
     /// Handles an acceptor's reply to an Accept or a heartbeat of this ballot.
-    pub fn on_accepted(&mut self, from: AcceptorId, accepted: &Accepted, tuning: &Tuning) {
+    pub(crate) fn on_accepted(&mut self, from: AcceptorId, accepted: &Accepted, tuning: &Tuning) {
         let (voter, rosters) = ((from, accepted.disk.id), self.reconfig.rosters());
         match self.progress.update(from, accepted, rosters) {
             Update::Recorded => {}
@@ -218,12 +218,6 @@ impl Leader {
         self.pipeline.evict(unneeded, self.progress.held_by_any_active(), tuning);
     }
 
-    /// Records the position of an acceptor's disk. If that position has advanced, returns the
-    /// positions of all disks.
-    pub fn record_position(&mut self, disk: DiskPosition) -> Option<&DiskPositions> {
-        self.progress.record_position(disk)
-    }
-
     /// The highest position that each disk has reported, in this or an earlier ballot.
     pub(crate) fn collect_positions(&mut self) -> &DiskPositions {
         self.progress.collect_positions()
@@ -236,7 +230,7 @@ impl Leader {
 
     /// Retransmits the unanswered Accepts. Also resends the rosters to the acceptors that haven't
     /// recorded them.
-    pub fn resend(&mut self, effects: &mut Out) {
+    pub(crate) fn resend(&mut self, effects: &mut Out) {
         for (acceptor, mut entries) in self.pipeline.resend(self.reconfig.rosters()) {
             self.pipeline.select_resends(acceptor, &mut entries, self.healing.has_transfer(acceptor));
             if entries.is_empty() {
@@ -283,7 +277,7 @@ impl Leader {
 
     /// Sends the slots that were deferred for the spares and the late learners. This runs
     /// `thrifty_ms` after the first of those slots was deferred.
-    pub fn on_flush_timer(&mut self, subscribers: &Subscribers, tuning: &Tuning, effects: &mut Out) {
+    pub(crate) fn on_flush_timer(&mut self, subscribers: &Subscribers, tuning: &Tuning, effects: &mut Out) {
         self.is_flush_timer_set = false;
         self.thrifty.next_round(tuning);
         self.send_deferred(effects);
@@ -323,7 +317,7 @@ impl Leader {
     }
 
     /// Sends the deferred chosen values to the late learners, for which no client waits.
-    pub fn stream_late(&mut self, subscribers: &Subscribers, effects: &mut Out) {
+    pub(crate) fn stream_late(&mut self, subscribers: &Subscribers, effects: &mut Out) {
         let Some(first) = self.stream.take_late_batch() else { return };
         for learner in subscribers.late() {
             effects.send(learner, ToLearner::Chosen(self.chosen_from(first, u64::MAX)));
@@ -331,7 +325,7 @@ impl Leader {
     }
 
     /// A message for a learner, with the chosen values from `first` on that are still in memory.
-    pub fn chosen_from(&self, first: Slot, max_bytes: u64) -> Chosen {
+    pub(crate) fn chosen_from(&self, first: Slot, max_bytes: u64) -> Chosen {
         let mut chosen = Chosen {
             ballot: self.ballot(),
             prefix: self.pipeline.chosen(),
@@ -541,7 +535,7 @@ impl Leader {
 
     /// The highest floor that an acceptor has reported. The slots below it are chosen, though this
     /// ballot's chosen prefix may not have reached them.
-    pub fn highest_floor(&self) -> Slot {
+    pub(crate) fn highest_floor(&self) -> Slot {
         self.truncation.highest_acceptor_floor()
     }
 
@@ -552,7 +546,12 @@ impl Leader {
     }
 
     /// Raises the floor as far as the learners' reports allow.
-    pub fn raise_floor(&mut self, reports: &LearnerReports, subscribers: &Subscribers, tuning: &Tuning) {
+    pub(crate) fn raise_floor(
+        &mut self,
+        reports: &LearnerReports,
+        subscribers: &Subscribers,
+        tuning: &Tuning,
+    ) {
         let (rosters, progress) = (self.reconfig.rosters(), &self.progress);
         let input =
             TruncationInput { rosters, progress, subscribers, tuning, chosen: self.pipeline.chosen() };
@@ -719,13 +718,8 @@ impl Leader {
 
     // Status.
 
-    /// The held prefixes that acceptors have reported in this ballot.
-    pub fn held_prefixes(&self) -> BTreeMap<AcceptorId, Slot> {
-        self.progress.held_prefixes().collect()
-    }
-
     /// The acceptors whose disks are full.
-    pub fn full_acceptors(&self) -> impl Iterator<Item = AcceptorId> {
+    pub(crate) fn full_acceptors(&self) -> impl Iterator<Item = AcceptorId> {
         self.progress.full_acceptors()
     }
 

@@ -166,14 +166,6 @@ impl ProgressTracker {
         self.acceptors.get(&acceptor).is_some_and(|progress| roster.is_member((acceptor, progress.disk)))
     }
 
-    /// Records the position of a disk. If that position has advanced, returns the positions of all
-    /// disks.
-    pub(crate) fn record_position(&mut self, disk: DiskPosition) -> Option<&DiskPositions> {
-        // A disk that was rolled back reports less than its latest position, so its report changes
-        // nothing.
-        self.latest_positions.record(disk).then_some(&self.latest_positions)
-    }
-
     /// Records the positions in the acceptors' replies so far, and returns all positions.
     pub(crate) fn collect_positions(&mut self) -> &DiskPositions {
         for Progress { disk, position, .. } in self.acceptors.values() {

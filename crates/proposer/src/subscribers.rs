@@ -117,7 +117,7 @@ impl Subscribers {
     }
 
     /// Counts `bytes` of newly chosen values for the learners that are streamed nothing.
-    pub fn withhold(&mut self, bytes: u64) {
+    pub(crate) fn withhold(&mut self, bytes: u64) {
         for mode in self.learners.values_mut() {
             if let Mode::Withheld(withheld) = mode {
                 *withheld += bytes;

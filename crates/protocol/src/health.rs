@@ -99,6 +99,7 @@ pub struct FileReport {
 /// that an older release can show a new reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "each message describes its variant")]
 pub enum RoleProblem {
     #[error("suspected divergence: its state differs from another learner's; run `synod admin divergence`")]
     Diverged,

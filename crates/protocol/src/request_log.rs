@@ -41,6 +41,7 @@ pub struct SlowWrite {
 
 /// The operation of a [`SlowWrite`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the variants are named after the operations")]
 pub enum WriteKind {
     Put,
     Delete,

@@ -178,7 +178,7 @@ impl Tuning {
 
 /// Keys that old cluster files may have. They are ignored with a warning: these timeouts derive
 /// from round trips ([`crate::transport::timeouts`]).
-pub const RETIRED: &[&str] = &[
+pub(crate) const RETIRED: &[&str] = &[
     "heartbeat_ms",
     "election_jitter_ms",
     "probe_ms",

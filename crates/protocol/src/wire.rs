@@ -19,7 +19,6 @@ use crate::codec::{self, DecodeError, encode};
 pub use crate::codec::{
     CAP_BEFORE_HELLO, CAP_CLIENT, CAP_MEMBERS, CAP_PEER, checksum_of, encode_opaque, hash_of,
 };
-use crate::command::Command;
 use crate::control::Control;
 use crate::identity::Introduction;
 use crate::ids::NodeId;
@@ -285,7 +284,8 @@ pub fn decode_greeting(body: &[u8]) -> Result<(Greeting, Release), WireError> {
 }
 
 /// Appends a command to `out`.
-pub fn encode_command(command: &Command<'_>, out: &mut Vec<u8>) {
+#[cfg(test)]
+pub(crate) fn encode_command(command: &crate::command::Command<'_>, out: &mut Vec<u8>) {
     encode(command, out);
 }
 

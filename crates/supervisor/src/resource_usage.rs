@@ -98,19 +98,19 @@ pub struct SizeLimits {
 
 /// Measures processes, and remembers each one's largest size.
 #[derive(Clone, Debug)]
-pub struct SizeMonitor {
+pub(crate) struct SizeMonitor {
     data_dir: PathBuf,
     peaks: BTreeMap<NodeId, Size>,
 }
 
 impl SizeMonitor {
     /// A monitor of processes whose directories are in `data_dir`.
-    pub fn new(data_dir: PathBuf) -> SizeMonitor {
+    pub(crate) fn new(data_dir: PathBuf) -> SizeMonitor {
         SizeMonitor { data_dir, peaks: BTreeMap::new() }
     }
 
     /// Samples every process periodically, and never returns.
-    pub async fn run(&mut self, supervisor: &Supervisor) -> Infallible {
+    pub(crate) async fn run(&mut self, supervisor: &Supervisor) -> Infallible {
         loop {
             sleep(INTERVAL).await;
             self.sample(supervisor);
@@ -118,7 +118,7 @@ impl SizeMonitor {
     }
 
     /// Samples every process, and records the largest sizes of each role in the timeline.
-    pub fn sample(&mut self, supervisor: &Supervisor) {
+    pub(crate) fn sample(&mut self, supervisor: &Supervisor) {
         let fleet = &mut supervisor.state().fleet;
         let mut largest: BTreeMap<RoleKind, Size> = BTreeMap::new();
         for node in fleet.nodes().collect::<Vec<_>>() {
@@ -145,7 +145,7 @@ impl SizeMonitor {
     }
 
     /// One sentence for each limit that a process has exceeded in any sample.
-    pub fn violations(&self, limits: &SizeLimits) -> Vec<String> {
+    pub(crate) fn violations(&self, limits: &SizeLimits) -> Vec<String> {
         let mut found = Vec::new();
         for (node, peak) in &self.peaks {
             let limit = match node {

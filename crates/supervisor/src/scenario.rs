@@ -12,4 +12,3 @@ mod verdict;
 
 pub(crate) use setup::RECOVERY_TIMEOUT;
 pub use setup::{Scenario, default_dirs, run_dir_name};
-pub use verdict::Findings;

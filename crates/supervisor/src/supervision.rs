@@ -16,11 +16,12 @@ mod tolerance;
 
 pub(crate) use fleet::Hold;
 pub use fleet::{Fleet, ProcessCounts};
-pub use formation::{form_cluster, predates_rosters};
+pub use formation::form_cluster;
+pub(crate) use formation::predates_rosters;
 pub use gateways::start_gateways;
 pub(crate) use members::MemberTracker;
-pub use readiness::announce;
-pub use restart_backoff::{Backoff, Restart};
-pub use status_poller::{LeaderTracker, Observation, serves};
+pub(crate) use readiness::announce;
+pub use restart_backoff::Restart;
+pub use status_poller::{Observation, serves};
 pub use supervisor::{ClusterState, Supervisor};
 pub(crate) use tolerance::Tolerance;

@@ -23,7 +23,7 @@ mod tests;
 mod two_phase;
 mod verdict;
 
-pub use lesson::Lesson;
+pub(crate) use lesson::Lesson;
 #[cfg(all(unix, feature = "live"))]
 pub(crate) use recording::{Recording, open};
 pub use request::{PlayRequest, PlayResponse, answer};

@@ -98,7 +98,7 @@ impl Durable {
 
     /// The held prefix after voting for `entries` in `ballot`, whose leader states that all slots
     /// up to `chosen` are chosen. It grows only over slots with a vote in that same ballot.
-    pub fn held_after(&self, ballot: Ballot, chosen: Slot, entries: &[Entry]) -> Slot {
+    pub(crate) fn held_after(&self, ballot: Ballot, chosen: Slot, entries: &[Entry]) -> Slot {
         // The chosen slots usually have their votes already, so this set is seldom built.
         let new_slots = LazyCell::new(|| entries.iter().map(|entry| entry.slot).collect::<BTreeSet<Slot>>());
         let has_vote_in_ballot =

@@ -23,7 +23,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Clients that put random keys until this is dropped.
 #[derive(Debug)]
-pub struct BackgroundLoad {
+pub(crate) struct BackgroundLoad {
     stats: Arc<Mutex<Stats>>,
     /// The clients' tasks, which end when this is dropped.
     _callers: JoinSet<()>,
@@ -47,7 +47,7 @@ struct Stats {
 impl BackgroundLoad {
     /// Starts `case.in_flight` clients, each with one put in flight. The clients are spread over
     /// `services`.
-    pub fn start(services: &[Service], case: &Case) -> BackgroundLoad {
+    pub(crate) fn start(services: &[Service], case: &Case) -> BackgroundLoad {
         let stats = Arc::new(Mutex::new(Stats {
             ok: 0,
             failed: 0,
@@ -76,7 +76,7 @@ impl BackgroundLoad {
     ///
     /// # Errors
     /// If no put is answered for a minute.
-    pub async fn rate(&self, window: Duration) -> Result<f64> {
+    pub(crate) async fn rate(&self, window: Duration) -> Result<f64> {
         let (started_at, before) = (Instant::now(), self.stats().ok);
         sleep(window).await;
         if self.stats().ok == before {
@@ -86,12 +86,12 @@ impl BackgroundLoad {
     }
 
     /// The number of puts that have been answered so far.
-    pub fn answered(&self) -> u64 {
+    pub(crate) fn answered(&self) -> u64 {
         self.stats().ok
     }
 
     /// The running total of answered puts, sampled once a second since the start.
-    pub fn seconds(&self) -> Vec<u64> {
+    pub(crate) fn seconds(&self) -> Vec<u64> {
         self.stats().seconds.clone()
     }
 
@@ -99,7 +99,7 @@ impl BackgroundLoad {
     ///
     /// # Errors
     /// If a put has failed, or no put is answered for a minute.
-    pub async fn wait_for_replies(&self, wanted: u64) -> Result<()> {
+    pub(crate) async fn wait_for_replies(&self, wanted: u64) -> Result<()> {
         while self.answered() < wanted {
             self.rate(SECOND).await?;
             self.all_succeeded()?;
@@ -111,7 +111,7 @@ impl BackgroundLoad {
     ///
     /// # Errors
     /// If a put has failed, or its outcome is unknown.
-    pub fn all_succeeded(&self) -> Result<()> {
+    pub(crate) fn all_succeeded(&self) -> Result<()> {
         match self.failed() {
             0 => Ok(()),
             failed => bail!("{failed} puts failed or had an unknown outcome{}", self.failure_suffix()),
@@ -119,12 +119,12 @@ impl BackgroundLoad {
     }
 
     /// Number of puts so far that failed or have an unknown outcome.
-    pub fn failed(&self) -> u64 {
+    pub(crate) fn failed(&self) -> u64 {
         self.stats().failed
     }
 
     /// Begins a new measurement of the latency, and of the longest time without a reply.
-    pub fn reset_gap(&self) {
+    pub(crate) fn reset_gap(&self) {
         let mut stats = self.stats();
         (stats.last, stats.longest) = (Instant::now(), Duration::ZERO);
         stats.latencies.reset();
@@ -143,7 +143,7 @@ impl BackgroundLoad {
     ///
     /// # Errors
     /// If no put is answered for a minute.
-    pub async fn longest_gap(&self, min: Duration) -> Result<Duration> {
+    pub(crate) async fn longest_gap(&self, min: Duration) -> Result<Duration> {
         sleep(min).await;
         let (started_at, before) = (Instant::now(), self.stats().ok);
         while self.stats().ok == before {

@@ -124,7 +124,7 @@ impl Etcd {
     ///
     /// # Errors
     /// If there is no etcd.
-    pub fn start_process(&mut self, member: usize) -> Result<()> {
+    pub(crate) fn start_process(&mut self, member: usize) -> Result<()> {
         let url = |port: &u16| format!("http://127.0.0.1:{port}");
         let (clients, peers) = &self.ports;
         let all: Vec<String> =
@@ -203,7 +203,7 @@ impl Etcd {
     }
 
     /// Connections to all members. Calls are balanced over them, and time out after `limit`.
-    pub fn connect_to_all(&self, limit: Duration) -> Connection {
+    pub(crate) fn connect_to_all(&self, limit: Duration) -> Connection {
         Connection(Channel::balance_list(self.endpoints().map(|endpoint| endpoint.timeout(limit))))
     }
 }
@@ -255,7 +255,7 @@ impl Connection {
     ///
     /// # Errors
     /// If no server listens in time.
-    pub async fn connect_when_ready(port: u16) -> Result<Connection> {
+    pub(crate) async fn connect_when_ready(port: u16) -> Result<Connection> {
         let started_at = Instant::now();
         loop {
             match local(port).connect().await {

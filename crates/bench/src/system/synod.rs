@@ -116,7 +116,7 @@ impl Synod {
     ///
     /// # Errors
     /// If the process can't be started.
-    pub fn start_process(&mut self, kind: ProcessKind, id: usize) -> Result<()> {
+    pub(crate) fn start_process(&mut self, kind: ProcessKind, id: usize) -> Result<()> {
         let mut command = self.local.command(node_id(kind, id)?, &self.ports)?;
         if kind == ProcessKind::Learner {
             command.args(["--engine", self.engine.name()]);
@@ -169,7 +169,7 @@ impl Synod {
     ///
     /// # Errors
     /// If the process doesn't catch up in time.
-    pub async fn wait_until_caught_up(&self, node: NodeId) -> Result<()> {
+    pub(crate) async fn wait_until_caught_up(&self, node: NodeId) -> Result<()> {
         let (started_at, chosen) = (Instant::now(), self.local.wait_for_leader(TIMEOUT).await?.1.chosen);
         loop {
             let is_caught_up = match self.local.status(node).await {

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use synod_link::host::Spawner;
-use synod_protocol::command::{Operation, Record, Refusal};
+use synod_protocol::command::{Operation, Record};
 use synod_protocol::message::{Consistency, KeyRange};
 use synod_protocol::txn::{Action, Comparison, Condition, Predicate, Txn};
 use synod_protocol::{LeaseId, Revision};

@@ -27,7 +27,7 @@ pub struct Room {
 
 impl Room {
     /// Whether the conversion fits.
-    pub fn is_enough(self) -> bool {
+    pub(crate) fn is_enough(self) -> bool {
         self.free_bytes >= self.needed_bytes
     }
 }

@@ -7,7 +7,6 @@ use std::ops::RangeInclusive;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use prost::Message;
 use synod_client::Password;
 use synod_client::rights::Secret;
 use synod_link::host;

@@ -27,6 +27,7 @@ const AWAIT_RESTORE: &str = "SYNOD_AWAIT_RESTORE";
 /// The configuration of a member.
 #[derive(Debug)]
 pub struct MemberConfig {
+    /// The values of etcd's flags.
     pub flags: Flags,
     /// The warnings to log about flags that are ignored or adjusted.
     pub warnings: Vec<String>,

@@ -17,6 +17,7 @@ use crate::member_list::Entry;
 /// How Synod treats a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Treatment {
+    /// The flag has its effect.
     Obeyed,
     /// The server refuses to start if the flag is set, unless its value is false or empty.
     Refused,
@@ -43,6 +44,7 @@ impl Treatment {
 /// A group of flags with the same treatment and description.
 #[derive(Debug)]
 pub struct Row {
+    /// How Synod treats these flags.
     pub treatment: Treatment,
     names: &'static str,
     /// The name of each flag's type. Empty if Synod doesn't use these flags' values, in which case
@@ -65,6 +67,7 @@ impl Row {
             .any(|(flag, kind)| flag == name && [usize::NAME, Duration::NAME, Retention::NAME].contains(kind))
     }
 
+    /// The names of the flags, without dashes.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         self.names.split_whitespace()
     }
@@ -110,6 +113,7 @@ pub fn as_markdown() -> String {
 /// - `Treatment ["flag other-flag"] "text";` if it doesn't.
 macro_rules! table {
     ($($treatment:ident $({ $($flag:literal => $field:ident: $kind:ty,)+ })? $([$names:literal])? $text:literal;)*) => {
+        /// All of etcd's flags.
         pub static TABLE: &[Row] = &[$(Row {
             treatment: $treatment,
             names: concat!($($($flag, " ",)+)? $($names)?),
@@ -120,7 +124,7 @@ macro_rules! table {
         /// The parsed value of each flag that has a type.
         #[derive(Clone, Debug, Default)]
         pub struct Flags {
-            $($($(pub $field: $kind,)+)?)*
+            $($($(#[doc = concat!("`--", $flag, "`.")] pub $field: $kind,)+)?)*
             /// Synod's own flag that allows unencrypted peers on other hosts.
             pub insecure: Switch,
             /// Synod's own flag that validates the configuration instead of starting.

@@ -169,6 +169,7 @@ pub(super) fn is_off(text: &str) -> bool {
 pub struct Switch<const DEFAULT: bool = false>(Option<bool>);
 
 impl<const DEFAULT: bool> Switch<DEFAULT> {
+    /// Whether the flag is true.
     pub fn is_on(self) -> bool {
         self.0.unwrap_or(DEFAULT)
     }
@@ -317,6 +318,7 @@ impl FlagType for Vec<Entry> {
 macro_rules! choice {
     ($name:ident { $($variant:ident: $($word:literal)|+),* }) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[allow(missing_docs, reason = "the variants are named after the flag's values")]
         pub enum $name {
             $($variant),*
         }
@@ -357,10 +359,12 @@ impl FlagType for CipherSuites {
 /// How much history automatic compaction retains.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Retention {
+    /// All of it.
     #[default]
     All,
     /// A number of hours or revisions, depending on `--auto-compaction-mode`.
     Count(u64),
+    /// The changes of this long.
     Time(Duration),
 }
 
@@ -383,11 +387,16 @@ impl FlagType for Retention {
 /// The kind of authentication tokens (`--auth-token`), with the options that Synod supports.
 #[derive(Clone, Debug, Default)]
 pub enum AuthToken {
+    /// A token expires when it has been unused for some time.
     #[default]
     Simple,
+    /// A token expires a fixed time after the login.
     Jwt {
+        /// The option `priv-key`.
         key_file: Option<String>,
+        /// Whether the option `pub-key` is set.
         has_public_key: bool,
+        /// The option `ttl`.
         ttl: Option<Duration>,
     },
 }

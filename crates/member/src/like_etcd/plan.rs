@@ -20,10 +20,12 @@ pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 /// etcd's default client URL.
 pub const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 
+/// The port of `HOST:PORT`.
 pub fn port(address: &str) -> &str {
     address.rsplit_once(':').map_or("", |(_, port)| port)
 }
 
+/// The member's name.
 pub fn name(flags: &Flags) -> &str {
     flags.name.as_deref().unwrap_or("default")
 }

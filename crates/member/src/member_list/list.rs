@@ -25,6 +25,7 @@ pub struct Entry {
     /// The ID of the member's acceptor, proposer and learner, such as 2 for a2, p2 and l2. Numbers
     /// are never reused.
     pub number: u16,
+    /// The member's name.
     pub name: String,
     /// The peer URLs, of which there is at least one. Other members connect to the first.
     pub peer_urls: Vec<String>,
@@ -85,6 +86,7 @@ impl Entry {
 
 /// A change to the member list. Members are identified by their etcd member IDs.
 #[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the variants and fields are those of etcd's member requests")]
 pub enum Change {
     Add {
         id: u64,
@@ -112,6 +114,7 @@ pub struct MemberList {
     pub cluster_id: u64,
     /// The highest number that a member has ever had.
     pub last_number: u16,
+    /// The members.
     pub members: Vec<Entry>,
 }
 
@@ -189,11 +192,12 @@ impl MemberList {
         serde_json::to_string(self).expect("it has only numbers and texts")
     }
 
+    /// The member with this etcd member ID.
     pub fn by_id(&self, id: u64) -> Option<&Entry> {
         self.members.iter().find(|member| member.id == id)
     }
 
-    pub fn by_number(&self, number: u16) -> Option<&Entry> {
+    pub(crate) fn by_number(&self, number: u16) -> Option<&Entry> {
         self.members.iter().find(|member| member.number == number)
     }
 

@@ -193,10 +193,12 @@ impl Registry {
         self.known.borrow().clone()
     }
 
+    /// Follows the changes of what is known.
     pub fn subscribe(&self) -> watch::Receiver<Known> {
         self.known.subscribe()
     }
 
+    /// The current member list.
     pub fn list(&self) -> MemberList {
         self.known.borrow().list.clone()
     }

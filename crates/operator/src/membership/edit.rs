@@ -108,7 +108,7 @@ pub fn parse_node(text: &str) -> Result<NodeId, String> {
 impl Edit {
     /// The acceptors that need a disk in the cluster, with their addresses: those that aren't
     /// members, and those whose disk is replaced.
-    pub fn joining_acceptors(&self, current: &Roster) -> Result<Vec<(AcceptorId, String)>, EditError> {
+    pub(crate) fn joining_acceptors(&self, current: &Roster) -> Result<Vec<(AcceptorId, String)>, EditError> {
         let added = self.add.iter().chain(self.replace.iter().filter_map(|(_, member)| member.as_ref()));
         let mut all: Vec<(AcceptorId, String)> = Vec::new();
         for MemberAddress { node, address } in added {

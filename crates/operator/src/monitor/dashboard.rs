@@ -8,7 +8,7 @@
 use serde::Serialize;
 
 /// The maximum time window of the dashboard, in milliseconds.
-pub const WINDOW_MS: u64 = 300_000;
+pub(crate) const WINDOW_MS: u64 = 300_000;
 
 /// A cluster's current state, and its last five minutes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -84,7 +84,7 @@ impl Phase1 {
 
     /// Where the next chunk of `acceptor`'s promise begins: it must report the votes above the
     /// returned slot. `None` if the promise is complete, or the acceptor is excluded.
-    pub fn next_chunk_after(&self, acceptor: AcceptorId) -> Option<Slot> {
+    pub(crate) fn next_chunk_after(&self, acceptor: AcceptorId) -> Option<Slot> {
         if self.excluded.contains(&acceptor) || self.promises.complete().any(|id| id == acceptor) {
             return None;
         }

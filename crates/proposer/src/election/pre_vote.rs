@@ -39,7 +39,7 @@ pub(crate) enum Precedence {
 /// The state of the pre-vote. A proposer is in the pre-vote whenever it neither runs Phase 1 nor
 /// leads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct PreVote {
+pub(crate) struct PreVote {
     /// The number of the current probe, which is unique within this run of the process. The probe
     /// is repeated under the same number, so that a slow reply still counts. Replies with any other
     /// number are stale.
@@ -61,7 +61,7 @@ pub struct PreVote {
 /// so that not all proposers campaign at once. One more probe follows, because another proposer may
 /// have campaigned during the backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum PreVoteStage {
+pub(crate) enum PreVoteStage {
     /// No quorum reports the leader as silent.
     Watching,
     /// The random backoff is running. The value is the upper limit of its range, in milliseconds.
@@ -72,7 +72,7 @@ pub enum PreVoteStage {
 
 impl PreVote {
     /// A new pre-vote, whose first probe has the number after `probe`.
-    pub fn after(probe: u64) -> PreVote {
+    pub(crate) fn after(probe: u64) -> PreVote {
         let (replies, ages) = Default::default();
         PreVote {
             probe: probe + 1,
@@ -85,21 +85,21 @@ impl PreVote {
     }
 
     /// Begins a probe with a new number, and discards the replies to the previous probe.
-    pub fn next_probe(&mut self) {
+    pub(crate) fn next_probe(&mut self) {
         self.probe += 1;
         self.replies.clear();
         self.ages.clear();
     }
 
     /// Records an acceptor's reply to the probe.
-    pub fn record_reply(&mut self, (from, disk): Voter, promised: Ballot, silent: bool) {
+    pub(crate) fn record_reply(&mut self, (from, disk): Voter, promised: Ballot, silent: bool) {
         self.replies.insert(from, (disk, promised, silent));
         self.ages.insert(from, 0);
     }
 
     /// Handles the opening or closing of a connection to an acceptor. When the connection closes,
     /// the acceptor's last reply is discarded, because it may become outdated.
-    pub fn on_link(&mut self, acceptor: AcceptorId, up: bool) {
+    pub(crate) fn on_link(&mut self, acceptor: AcceptorId, up: bool) {
         if !up {
             self.replies.remove(&acceptor);
             self.ages.remove(&acceptor);
@@ -111,7 +111,7 @@ impl PreVote {
     ///
     /// The second condition matters if a Phase-2 quorum is the larger one. Without it, a proposer
     /// could depose the leader, and then be unable to get any value chosen.
-    pub fn may_campaign(&self, rosters: &Rosters) -> bool {
+    pub(crate) fn may_campaign(&self, rosters: &Rosters) -> bool {
         let voters = |all: bool| -> Vec<Voter> {
             let counted = self.replies.iter().filter(|(_, (_, _, silent))| all || *silent);
             counted.map(|(acceptor, (disk, ..))| (*acceptor, *disk)).collect()
@@ -151,7 +151,7 @@ impl PreVote {
     }
 
     /// The highest ballot whose leader some acceptor reports as alive.
-    pub fn live_leader(&self) -> Option<Ballot> {
+    pub(crate) fn live_leader(&self) -> Option<Ballot> {
         self.replies.values().filter(|(.., silent)| !silent).map(|(_, ballot, _)| *ballot).max()
     }
 

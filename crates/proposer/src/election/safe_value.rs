@@ -23,7 +23,7 @@ pub struct Report {
 
 impl Report {
     /// Every slot up to here is chosen, by this report alone: the slot is held, or below the floor.
-    pub fn known_chosen(&self) -> Slot {
+    pub(crate) fn known_chosen(&self) -> Slot {
         self.held.max(self.floor.previous())
     }
 }

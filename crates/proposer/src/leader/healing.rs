@@ -92,7 +92,7 @@ pub struct HealingInput<'a> {
 
 impl Healing {
     /// Records the held prefix that `acceptor` has reported in this ballot.
-    pub fn record_held(&mut self, acceptor: AcceptorId, held: Slot) {
+    pub(crate) fn record_held(&mut self, acceptor: AcceptorId, held: Slot) {
         let known = self.held.entry(acceptor).or_default();
         *known = held.max(*known);
     }
@@ -121,18 +121,18 @@ impl Healing {
     }
 
     /// The held prefix that `acceptor` has reported in this ballot.
-    pub fn held_of(&self, acceptor: AcceptorId) -> Slot {
+    pub(crate) fn held_of(&self, acceptor: AcceptorId) -> Slot {
         self.held.get(&acceptor).copied().unwrap_or_default()
     }
 
     /// The held prefixes reported in this ballot.
-    pub fn held_prefixes(&self) -> impl Iterator<Item = (AcceptorId, Slot)> {
+    pub(crate) fn held_prefixes(&self) -> impl Iterator<Item = (AcceptorId, Slot)> {
         self.held.iter().map(|(acceptor, held)| (*acceptor, *held))
     }
 
     /// The prefix that every acceptor should hold by now: the prefix that was announced two ticks
     /// ago.
-    pub fn expected_prefix(&self) -> Slot {
+    pub(crate) fn expected_prefix(&self) -> Slot {
         self.announced[0]
     }
 
@@ -145,7 +145,7 @@ impl Healing {
 
     /// Forgets the messages in flight to an acceptor whose connection has closed, because they may
     /// be lost.
-    pub fn on_disconnect(&mut self, acceptor: AcceptorId) {
+    pub(crate) fn on_disconnect(&mut self, acceptor: AcceptorId) {
         self.in_flight.remove(&acceptor);
         self.flows.remove(&acceptor);
         self.unreadable.on_disconnect(acceptor);
@@ -316,7 +316,7 @@ impl Healing {
     }
 
     /// The number of ticks for which no reachable acceptor has held a needed slot.
-    pub fn missing_ticks(&self) -> u64 {
+    pub(crate) fn missing_ticks(&self) -> u64 {
         self.missing_since.map_or(0, |since| self.tick - since)
     }
 }

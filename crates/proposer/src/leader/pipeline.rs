@@ -114,7 +114,7 @@ impl Pipeline {
     }
 
     /// The highest slot that was proposed, or is known to be chosen.
-    pub fn last_opened(&self) -> Slot {
+    pub(crate) fn last_opened(&self) -> Slot {
         self.phase2.in_flight().last_key_value().map_or(self.chosen(), |(slot, _)| *slot)
     }
 
@@ -223,7 +223,7 @@ impl Pipeline {
     /// Nor is a slot opened once the bytes in flight reach `free_bytes`, the acceptors' free disk
     /// space. Otherwise each acceptor might have space for only some of the slots. If they voted on
     /// different ones, their disks would be full, and no slot would have a quorum.
-    pub fn open_slots(&mut self, tuning: &Tuning, free_bytes: u64) -> Vec<Entry> {
+    pub(crate) fn open_slots(&mut self, tuning: &Tuning, free_bytes: u64) -> Vec<Entry> {
         let mut entries = Vec::new();
         while self.is_window_open(tuning) && self.in_flight_bytes < free_bytes {
             let Some(entry) = self.propose_next(tuning) else { break };
@@ -297,13 +297,13 @@ impl Pipeline {
     }
 
     /// Counts the votes in a reply of this ballot, and advances the chosen prefix if it can.
-    pub fn count_votes(&mut self, voter: Voter, accepted: &Accepted, rosters: &Rosters) {
+    pub(crate) fn count_votes(&mut self, voter: Voter, accepted: &Accepted, rosters: &Rosters) {
         self.phase2.count_votes(voter, accepted);
         self.advance_chosen(rosters);
     }
 
     /// Advances the chosen prefix over the slots for which a Phase-2 quorum has voted.
-    pub fn advance_chosen(&mut self, rosters: &Rosters) {
+    pub(crate) fn advance_chosen(&mut self, rosters: &Rosters) {
         self.phase2.advance_chosen(rosters, |value| {
             self.sent_rounds.pop_front();
             self.in_flight_bytes -= value.len() as u64;
@@ -315,7 +315,7 @@ impl Pipeline {
     /// Starts a new resend round, and returns the entries to retransmit to each acceptor. These are
     /// the unchosen slots that the acceptor hasn't voted on. Slots that were sent during the round
     /// that has just ended are left out.
-    pub fn resend(&mut self, rosters: &Rosters) -> BTreeMap<AcceptorId, Vec<Entry>> {
+    pub(crate) fn resend(&mut self, rosters: &Rosters) -> BTreeMap<AcceptorId, Vec<Entry>> {
         let round = self.resend_round;
         let resends = self.unanswered(rosters, |sent| sent != round);
         self.resend_round += 1;
@@ -362,7 +362,7 @@ impl Pipeline {
 
     /// Returns all unchosen slots that each acceptor hasn't voted on, however recently they were
     /// sent.
-    pub fn resend_all(&mut self, rosters: &Rosters) -> BTreeMap<AcceptorId, Vec<Entry>> {
+    pub(crate) fn resend_all(&mut self, rosters: &Rosters) -> BTreeMap<AcceptorId, Vec<Entry>> {
         self.unanswered(rosters, |_| true)
     }
 
@@ -400,13 +400,13 @@ impl Pipeline {
     }
 
     /// A chosen value, if it is still in memory.
-    pub fn retained(&self, slot: Slot) -> Option<&Value> {
+    pub(crate) fn retained(&self, slot: Slot) -> Option<&Value> {
         self.phase2.chosen_values().get(&slot)
     }
 
     /// The consecutive retained values from `first` on. Stops once their total size has reached
     /// `max_bytes`, so the result may exceed that limit by one value.
-    pub fn retained_run(&self, first: Slot, max_bytes: u64) -> Vec<Value> {
+    pub(crate) fn retained_run(&self, first: Slot, max_bytes: u64) -> Vec<Value> {
         let (mut run, mut bytes, mut next) = (Vec::new(), 0, first);
         for (slot, value) in self.phase2.chosen_values().range(first..) {
             if *slot != next || bytes >= max_bytes {
@@ -423,7 +423,7 @@ impl Pipeline {
     /// When memory is short, also removes the values up to `held_by_any`, which at least one
     /// responsive acceptor holds. If a lagging acceptor needs those values, the leader can fetch
     /// them from there.
-    pub fn evict(&mut self, held_by_all: Slot, held_by_any: Slot, tuning: &Tuning) {
+    pub(crate) fn evict(&mut self, held_by_all: Slot, held_by_any: Slot, tuning: &Tuning) {
         while let Some((&oldest, _)) = self.phase2.chosen_values().first_key_value() {
             let is_memory_short = self.retained_bytes > tuning.retained_bytes / 2;
             if oldest > held_by_all && !(is_memory_short && oldest <= held_by_any) {
@@ -434,7 +434,7 @@ impl Pipeline {
     }
 
     /// Empties the queue. Returns the sender and tag of each proposal that got no slot at all.
-    pub fn drain_queue(&mut self) -> Vec<(NodeId, u64)> {
+    pub(crate) fn drain_queue(&mut self) -> Vec<(NodeId, u64)> {
         self.queued_bytes = 0;
         self.queue.drain(..).filter(|queued| queued.first).map(|queued| (queued.from, queued.tag)).collect()
     }

@@ -65,7 +65,7 @@ impl Lag {
 
 /// The deferred entries, which are due to be sent to the spares.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Deferred {
+pub(crate) struct Deferred {
     /// The acceptors to send the entries to.
     pub spares: Vec<AcceptorId>,
     /// The entries that the spares lack.
@@ -106,7 +106,7 @@ impl Thrifty {
 
     /// Stores new entries for the spares. `chosen` is the chosen prefix that is sent with the
     /// entries.
-    pub fn defer(&mut self, entries: &[Entry], chosen: Slot) {
+    pub(crate) fn defer(&mut self, entries: &[Entry], chosen: Slot) {
         if self.quorum_size < self.order.len() {
             self.announced = chosen;
             self.opened = entries.last().map_or(self.opened, |entry| entry.slot);
@@ -121,7 +121,7 @@ impl Thrifty {
     }
 
     /// Whether any entries are waiting to be sent to the spares.
-    pub fn has_deferred(&self) -> bool {
+    pub(crate) fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
 
@@ -131,7 +131,7 @@ impl Thrifty {
     }
 
     /// Records that an acceptor has voted on a slot.
-    pub fn record_vote(&mut self, from: AcceptorId, slot: Slot) {
+    pub(crate) fn record_vote(&mut self, from: AcceptorId, slot: Slot) {
         if let Some(lag) = self.lags.get_mut(&from) {
             lag.voted = lag.voted.max(slot);
         }
@@ -165,7 +165,7 @@ impl Thrifty {
 
     /// Removes and returns the entries to send to the spares. Also replaces each lagging acceptor
     /// of the quorum with a spare that keeps up, if there is one.
-    pub fn take_deferred(&mut self) -> Deferred {
+    pub(crate) fn take_deferred(&mut self) -> Deferred {
         let spares = self.order[self.quorum_size..].to_vec();
         for index in 0..self.quorum_size {
             let is_lagging = |acceptor: &AcceptorId| self.lags.get(acceptor).is_some_and(Lag::is_lagging);
@@ -188,7 +188,7 @@ impl Thrifty {
     /// than a round trip, updates the `lags`. An acceptor is then expected to have voted on all
     /// slots that were proposed before the previous update, because it has had a round trip to do
     /// so. An acceptor that hasn't voted on them counts as lagging.
-    pub fn next_round(&mut self, tuning: &Tuning) {
+    pub(crate) fn next_round(&mut self, tuning: &Tuning) {
         self.rounds += 1;
         if self.rounds * tuning.thrifty_ms <= tuning.times.round_trip_ms {
             return;

@@ -274,11 +274,6 @@ impl QueryResult {
         !matches!(self, QueryResult::Busy { retry_ms: 2.. })
     }
 
-    /// Whether this is [`QueryResult::OTHER_HISTORY`].
-    pub fn is_other_history(&self) -> bool {
-        matches!(self, QueryResult::Elsewhere { oldest: Revision::ZERO })
-    }
-
     /// The result which says that this learner's history begins at `oldest`. It is never mistaken
     /// for `OTHER_HISTORY`, even if `oldest` is 0.
     pub fn unavailable_before(oldest: Revision) -> QueryResult {
@@ -318,11 +313,10 @@ mod tests {
 
     #[test]
     fn only_the_oldest_revision_zero_means_another_history() {
-        assert!(QueryResult::OTHER_HISTORY.is_other_history());
         for (oldest, sent) in [(0, 1), (1, 1), (9, 9)] {
             let result = QueryResult::unavailable_before(Revision(oldest));
             assert_eq!(result, QueryResult::Elsewhere { oldest: Revision(sent) });
-            assert!(!result.is_other_history());
+            assert_ne!(result, QueryResult::OTHER_HISTORY);
         }
     }
 
@@ -353,6 +347,25 @@ mod tests {
         ] {
             assert_eq!(built, expected);
             assert!(!built.want.reads_keys() && !built.is_read_barrier());
+        }
+    }
+
+    #[test]
+    fn each_request_decodes_to_what_it_asks_for() {
+        let (stale, all, card) = (Consistency::Stale, KeyRange::all(), Bytes::from("card"));
+        let user = RangeQuery::user("bob", stale);
+        for (query, expected) in [
+            (RangeQuery::read_barrier(5), Query::Range(&KeyRange::none())),
+            (RangeQuery { keys: all.clone(), ..RangeQuery::raised_value_limit() }, Query::Range(&all)),
+            (RangeQuery::raised_value_limit(), Query::ValueLimit),
+            (RangeQuery::leases(all.clone()), Query::Leases(&all)),
+            (RangeQuery::rights(stale), Query::Rights { user: None, has_etcd_passwords: false }),
+            (user.with_etcd_passwords(), Query::Rights { user: Some(b"bob"), has_etcd_passwords: true }),
+            (RangeQuery::roster_number(5), Query::RosterNumber),
+            (RangeQuery::gateways(card.clone()), Query::Gateways(&card)),
+            (RangeQuery::txn_results(None), Query::TxnResults),
+        ] {
+            assert_eq!(query.decode(), expected);
         }
     }
 

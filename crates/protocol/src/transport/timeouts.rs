@@ -43,7 +43,7 @@ const MIN_UNREQUESTED_MS: u64 = 1_250;
 pub const MAX_DISK_DELAY: Duration = Duration::from_millis(2 * MAX_ROUND_TRIP_MS);
 /// The longest time for which a leader continues a membership change after the requests for it have
 /// stopped. This doesn't apply to a change that can no longer be aborted.
-pub const UNREQUESTED_CHANGE: Duration = Duration::from_secs(3);
+pub(crate) const UNREQUESTED_CHANGE: Duration = Duration::from_secs(3);
 /// How long a member waits after it has failed to join, or to replace its disk. Other membership
 /// changes can proceed during this pause.
 pub const JOIN_RETRY: Duration = Duration::from_secs(6);

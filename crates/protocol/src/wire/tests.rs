@@ -4,6 +4,7 @@
 mod golden;
 
 use super::*;
+use crate::command::Command;
 use crate::command::{Call, KeyMetadata, Operation, SessionId};
 use crate::ids::{AcceptorId, Ballot, ClusterId, DiskId, ProposerId, Revision, Slot, SlotRange};
 use crate::message::{Accept, AsOf, Consistency, Read, ReadRepliesBuilder, SnapshotFetch};

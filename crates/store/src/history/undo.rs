@@ -260,7 +260,8 @@ impl UndoScans {
 
     /// Like [`UndoScans::undo`], but the values in the records may be empty. Counts and lists of
     /// keys don't need values.
-    pub fn undo_keys(
+    #[cfg(test)]
+    fn undo_keys(
         &mut self,
         history: &History,
         keys: &KeyRange,
@@ -268,11 +269,6 @@ impl UndoScans {
         slice_bytes: u64,
     ) -> Result<Option<UndoRecords>, HistoryReadError> {
         read_records(history, keys, revision, QueryKind::Keys, slice_bytes)
-    }
-
-    /// Does nothing and returns `false`, because this type caches nothing that could be evicted.
-    pub fn evict_idle(&mut self) -> bool {
-        false
     }
 }
 

@@ -116,7 +116,7 @@ impl Chaos {
     }
 
     /// Milliseconds until the next kill: a random time between 0.5 and 1.5 times the interval.
-    pub fn next_ms(&mut self) -> u64 {
+    pub(crate) fn next_ms(&mut self) -> u64 {
         let interval = self.config.interval_ms.max(1);
         self.random.random_range(interval.div_ceil(2)..=interval + interval / 2)
     }

@@ -51,7 +51,7 @@ impl Fault for Kill {
 
 /// Kills one process, and a little later others, for instance in the middle of an election.
 #[derive(Debug)]
-pub struct KillAfter {
+pub(crate) struct KillAfter {
     /// The processes that are killed first.
     pub first: Kill,
     /// Milliseconds between the two kills.
@@ -87,7 +87,7 @@ impl Fault for KillAfter {
 
 /// Kills a process, starts it, and kills it again before it has recovered.
 #[derive(Debug)]
-pub struct KillAgain {
+pub(crate) struct KillAgain {
     /// The process.
     pub kill: Kill,
     /// The process's uptime after each restart, in milliseconds.
@@ -121,7 +121,7 @@ impl Fault for KillAgain {
 
 /// Kills the leader, then each newly elected leader, until one proposer is left.
 #[derive(Debug)]
-pub struct KillLeaders {
+pub(crate) struct KillLeaders {
     supervisor: Supervisor,
     max_kills: usize,
     killed: Vec<NodeId>,
@@ -129,7 +129,7 @@ pub struct KillLeaders {
 
 impl KillLeaders {
     /// A fault that kills up to `max_kills` leaders.
-    pub fn new(supervisor: &Supervisor, max_kills: usize) -> KillLeaders {
+    pub(crate) fn new(supervisor: &Supervisor, max_kills: usize) -> KillLeaders {
         KillLeaders { supervisor: supervisor.clone(), max_kills, killed: Vec::new() }
     }
 }
@@ -162,7 +162,7 @@ impl Fault for KillLeaders {
 }
 
 /// Kills the processes that `chaos` picks, for ever. Several may be down at once.
-pub async fn run_chaos(supervisor: &Supervisor, mut chaos: Chaos) -> Infallible {
+pub(crate) async fn run_chaos(supervisor: &Supervisor, mut chaos: Chaos) -> Infallible {
     let mut in_progress = FuturesUnordered::new();
     let mut next = Instant::now() + Duration::from_millis(chaos.next_ms());
     loop {

@@ -57,7 +57,7 @@ impl Disk {
 /// An acceptor loses its disk. A reconfiguration then admits it with an empty one, as `synod admin
 /// change` would.
 #[derive(Debug)]
-pub struct WipeAcceptor {
+pub(crate) struct WipeAcceptor {
     disk: Disk,
     acceptor: AcceptorId,
     local: LocalCluster,
@@ -65,7 +65,7 @@ pub struct WipeAcceptor {
 
 impl WipeAcceptor {
     /// A fault that wipes `acceptor`.
-    pub fn new(acceptor: AcceptorId, supervisor: &Supervisor, local: &LocalCluster) -> WipeAcceptor {
+    pub(crate) fn new(acceptor: AcceptorId, supervisor: &Supervisor, local: &LocalCluster) -> WipeAcceptor {
         WipeAcceptor { disk: Disk::of(acceptor.into(), supervisor, local), acceptor, local: local.clone() }
     }
 }
@@ -101,7 +101,7 @@ impl Fault for WipeAcceptor {
 
 /// Which learner is killed during the snapshot transfer to a wiped learner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransferVictim {
+pub(crate) enum TransferVictim {
     /// No learner.
     Nobody,
     /// The snapshot sender.
@@ -112,7 +112,7 @@ pub enum TransferVictim {
 
 /// A learner loses its disk, and recovers by a snapshot transfer from another learner.
 #[derive(Debug)]
-pub struct WipeLearner {
+pub(crate) struct WipeLearner {
     disk: Disk,
     victim: TransferVictim,
     killed: Option<NodeId>,
@@ -120,7 +120,7 @@ pub struct WipeLearner {
 
 impl WipeLearner {
     /// A fault that wipes `learner`, and kills `victim` during the snapshot transfer.
-    pub fn new(
+    pub(crate) fn new(
         learner: LearnerId,
         victim: TransferVictim,
         supervisor: &Supervisor,

@@ -79,7 +79,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If a log can't be read or written.
-    pub fn rotate_logs(&self, bytes: u64) -> io::Result<()> {
+    pub(crate) fn rotate_logs(&self, bytes: u64) -> io::Result<()> {
         for program in self.programs() {
             if program.log.metadata()?.len() > bytes {
                 std::fs::copy(&program.log, program.log.with_extension("older"))?;
@@ -163,7 +163,7 @@ impl LocalCluster {
     }
 
     /// The file to which the gateways' output is appended.
-    pub fn gateway_log(&self) -> PathBuf {
+    pub(crate) fn gateway_log(&self) -> PathBuf {
         self.log_dir().join("gateway.log")
     }
 
@@ -190,7 +190,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the marker can't be written.
-    pub fn needs_formation(&self) -> io::Result<bool> {
+    pub(crate) fn needs_formation(&self) -> io::Result<bool> {
         if self.data_dir.join(FORMING_MARKER).exists() {
             return Ok(true);
         }
@@ -218,7 +218,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the marker can't be removed.
-    pub fn mark_formed(&self) -> io::Result<()> {
+    pub(crate) fn mark_formed(&self) -> io::Result<()> {
         match std::fs::remove_file(self.data_dir.join(FORMING_MARKER)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -229,7 +229,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If a directory can't be removed.
-    pub fn remove_data(&self) -> io::Result<()> {
+    pub(crate) fn remove_data(&self) -> io::Result<()> {
         self.disks().try_for_each(|node| std::fs::remove_dir_all(self.data_dir_of(node)))
     }
 

@@ -76,7 +76,7 @@ impl Ports {
 
     /// Claims the ports of a cluster's daemons and gateways, all or none. Returns false if another
     /// cluster has claimed one of them. Doesn't check whether any process listens on them.
-    pub fn try_claim_cluster(&mut self, cluster: &Cluster) -> bool {
+    pub(crate) fn try_claim_cluster(&mut self, cluster: &Cluster) -> bool {
         let addresses = cluster.nodes().map(|(_, address)| address);
         let addresses = addresses.chain(cluster.gateways.iter().map(String::as_str));
         // Lock the ports in ascending order. If two processes compete for the same ports, one then

@@ -171,7 +171,10 @@ fn remote_listeners(cluster: &Cluster) -> Vec<String> {
 
 /// The addresses of this host's daemons and gateways that can't be bound. Each entry has the name
 /// of the process, its address, and the error.
-pub fn unavailable_addresses(cluster: &Cluster, only: Option<u16>) -> Vec<(String, String, io::Error)> {
+pub(crate) fn unavailable_addresses(
+    cluster: &Cluster,
+    only: Option<u16>,
+) -> Vec<(String, String, io::Error)> {
     let refused = |(owner, address): (String, &str)| {
         TcpListener::bind(address).err().map(|error| (owner, address.to_string(), error))
     };

@@ -114,7 +114,7 @@ pub struct Exit {
 
 /// A running daemon. A background task waits for its exit, and delivers signals to it.
 #[derive(Debug)]
-pub struct WatchedProcess {
+pub(crate) struct WatchedProcess {
     /// The process id.
     pub pid: u32,
     signals: mpsc::UnboundedSender<Signal>,
@@ -122,22 +122,22 @@ pub struct WatchedProcess {
 
 impl WatchedProcess {
     /// Asks the process to stop (SIGTERM).
-    pub fn terminate(&self) {
+    pub(crate) fn terminate(&self) {
         self.signal(Signal::TERM);
     }
 
     /// Kills the process (SIGKILL), which simulates a crash.
-    pub fn kill(&self) {
+    pub(crate) fn kill(&self) {
         self.signal(Signal::KILL);
     }
 
     /// Pauses the process (SIGSTOP). Its connections stay open.
-    pub fn pause(&self) {
+    pub(crate) fn pause(&self) {
         self.signal(Signal::STOP);
     }
 
     /// Resumes the process (SIGCONT).
-    pub fn resume(&self) {
+    pub(crate) fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
@@ -151,7 +151,10 @@ impl WatchedProcess {
 ///
 /// # Errors
 /// If the program's log can't be opened, or its executable can't be run.
-pub fn spawn_watched(program: &Program, exits: &mpsc::UnboundedSender<Exit>) -> io::Result<WatchedProcess> {
+pub(crate) fn spawn_watched(
+    program: &Program,
+    exits: &mpsc::UnboundedSender<Exit>,
+) -> io::Result<WatchedProcess> {
     let child = Command::from(program.command()?).spawn().map_err(|error| {
         io::Error::new(error.kind(), format!("cannot run {}: {error}", program.binary.display()))
     })?;

@@ -34,7 +34,7 @@ impl RoleKind {
     }
 
     /// How many processes of this role may be down while the cluster still serves.
-    pub fn survivable(self, cluster: &Cluster) -> usize {
+    pub(crate) fn survivable(self, cluster: &Cluster) -> usize {
         match self {
             RoleKind::Acceptor => cluster.quorums.failures_survived(),
             RoleKind::Proposer => cluster.proposers.len() - 1,

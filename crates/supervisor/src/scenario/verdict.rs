@@ -7,7 +7,7 @@ use crate::supervision::ProcessCounts;
 
 /// Results of a demo or soak.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Findings {
+pub(crate) struct Findings {
     /// Calls that ended ok, with those of the checks at the end.
     pub ok: u64,
     /// Calls that failed.
@@ -36,7 +36,7 @@ pub struct Findings {
 
 impl Findings {
     /// The reasons why the run has failed; empty if it has passed.
-    pub fn failures(&self) -> Vec<String> {
+    pub(crate) fn failures(&self) -> Vec<String> {
         let mut failures = Vec::new();
         let mut require = |holds: bool, otherwise: String| {
             if !holds {
@@ -61,7 +61,7 @@ impl Findings {
     }
 
     /// The report, ending in the verdict.
-    pub fn report(&self) -> String {
+    pub(crate) fn report(&self) -> String {
         let mut text = String::new();
         let mut line = |name: &str, rest: String| {
             writeln!(text, "  {name:<12} {rest}").expect("writing to a string can't fail");

@@ -244,7 +244,7 @@ impl Fleet {
     }
 
     /// Starts the processes whose restart delay has passed.
-    pub fn start_due(&mut self, now: Instant) {
+    pub(crate) fn start_due(&mut self, now: Instant) {
         let due = |member: &Member| match member.state {
             State::Down { restart_at } => {
                 restart_at <= now && !member.kept_down && member.hold.is_none() && !self.is_stopping
@@ -331,7 +331,7 @@ impl Fleet {
 
     /// Handles the exit of a process. Unless a deliberate kill or the shutdown caused the exit,
     /// this records it in the timeline and schedules a restart.
-    pub fn on_exit(&mut self, exit: &Exit) {
+    pub(crate) fn on_exit(&mut self, exit: &Exit) {
         let Some(member) = self.members.get_mut(&exit.node) else { return };
         let State::Up { since, .. } = member.state else { return };
         // A paused process that has exited must not stay marked as paused.
@@ -376,7 +376,7 @@ impl Fleet {
     }
 
     /// Kills the processes that still run. Returns their number.
-    pub fn kill_rest(&self) -> usize {
+    pub(crate) fn kill_rest(&self) -> usize {
         self.each_running(WatchedProcess::kill)
     }
 

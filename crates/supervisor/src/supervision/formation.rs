@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Whether the acceptors' data comes from an old release of Synod that had no rosters. Such a
 /// cluster must be formed once more, because its acceptors don't vote until they have a roster.
-pub async fn predates_rosters(supervisor: &Supervisor) -> bool {
+pub(crate) async fn predates_rosters(supervisor: &Supervisor) -> bool {
     let is_earlier = |state: &ClusterState| {
         state.statuses.values().find_map(|status| match status {
             Status::Acceptor(acceptor) => Some(matches!(acceptor.formation, Formation::Earlier(_))),

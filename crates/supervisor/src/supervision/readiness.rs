@@ -33,7 +33,7 @@ pub(super) fn is_serving(state: &ClusterState) -> bool {
 ///
 /// The argument `synod` is the beginning of each printed example command: the client's name,
 /// followed by any flag that the client needs to find this cluster.
-pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String) {
+pub(crate) async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String) {
     let ready = async {
         let serving = || supervisor.wait_for(|state| is_serving(state).then(|| state.down()));
         serving().await;

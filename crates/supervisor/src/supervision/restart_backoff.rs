@@ -13,7 +13,7 @@ const CRASH_LOOP_DEATHS: u32 = 3;
 
 /// The restart backoff of one process: it counts consecutive deaths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Backoff {
+pub(crate) struct Backoff {
     deaths: u32,
 }
 
@@ -32,7 +32,7 @@ pub struct Restart {
 impl Backoff {
     /// Records that the process died by itself after running for `uptime_ms`. Don't call this for a
     /// process that was killed deliberately.
-    pub fn on_death(&mut self, uptime_ms: u64) -> Restart {
+    pub(crate) fn on_death(&mut self, uptime_ms: u64) -> Restart {
         if uptime_ms >= HEALTHY_UPTIME_MS {
             self.deaths = 0;
         }

@@ -119,7 +119,7 @@ pub fn serves(status: &Status) -> bool {
 /// Derives the leader from the proposers' statuses. The leader is the proposer with the highest
 /// ballot among those that claim to lead.
 #[derive(Clone, Debug, Default)]
-pub struct LeaderTracker {
+pub(crate) struct LeaderTracker {
     leading: BTreeMap<NodeId, Ballot>,
     /// The ballot of the leader that `observe` reported last.
     reported: Option<Ballot>,
@@ -129,7 +129,7 @@ impl LeaderTracker {
     /// Processes the result of a poll. Returns `None` if the leader is unchanged,
     /// `Some(Some(ballot))` if there is a new leader, and `Some(None)` if no proposer leads any
     /// more.
-    pub fn observe(&mut self, observation: &Observation) -> Option<Option<Ballot>> {
+    pub(crate) fn observe(&mut self, observation: &Observation) -> Option<Option<Ballot>> {
         match &observation.status {
             Some(Status::Proposer(status)) if status.phase == PhaseName::Leading => {
                 self.leading.insert(observation.node, status.ballot);
@@ -147,7 +147,7 @@ impl LeaderTracker {
     }
 
     /// The current leader's ballot.
-    pub fn leader(&self) -> Option<Ballot> {
+    pub(crate) fn leader(&self) -> Option<Ballot> {
         self.reported
     }
 }

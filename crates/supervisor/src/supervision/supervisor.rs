@@ -306,7 +306,7 @@ impl Supervisor {
 
     /// Makes the supervisor poll only every two seconds whenever there is a leader, every process
     /// serves, and the network isn't partitioned. A process that exits is still noticed at once.
-    pub fn idle_while_healthy(&self) {
+    pub(crate) fn idle_while_healthy(&self) {
         self.state().may_idle = true;
     }
 
@@ -354,7 +354,7 @@ impl Supervisor {
 
     /// Waits up to `limit` until all learners have applied the same slot. Returns the status of
     /// each learner at that moment, or `None` if the time runs out.
-    pub async fn wait_for_learners_in_sync(
+    pub(crate) async fn wait_for_learners_in_sync(
         &self,
         limit: Duration,
     ) -> Option<BTreeMap<LearnerId, LearnerStatus>> {
@@ -388,7 +388,7 @@ impl Supervisor {
 
     /// Restarts every process that an injected fault has killed, and resumes every paused process.
     /// This cleans up after faults that were interrupted.
-    pub fn restore_all(&self) {
+    pub(crate) fn restore_all(&self) {
         let mut state = self.state();
         let nodes: Vec<_> = state.fleet.nodes().collect();
         for node in nodes {

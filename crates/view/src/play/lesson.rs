@@ -17,7 +17,7 @@ use super::verdict::{State, Verdict, check_goals};
 /// A lesson as parsed from its file. The page gets its texts.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct Lesson {
+pub(crate) struct Lesson {
     /// What its address calls it.
     #[serde(skip_deserializing)]
     pub name: String,
@@ -109,7 +109,7 @@ pub(super) const OWN: &[(&str, &str)] = lessons!("agreement" "lost" "duel" "high
 
 impl Lesson {
     /// Synod's own lessons, in order.
-    pub fn own() -> Vec<Lesson> {
+    pub(crate) fn own() -> Vec<Lesson> {
         let read = |(name, text): &(&str, &str)| Lesson {
             name: name.to_string(),
             ..Lesson::read(text).expect("a test loads each")
@@ -118,7 +118,7 @@ impl Lesson {
     }
 
     /// Reads a teacher's lesson, and plays its stories and answers. The error says what to mend.
-    pub fn load(name: &str, text: &str) -> Result<Lesson, String> {
+    pub(crate) fn load(name: &str, text: &str) -> Result<Lesson, String> {
         let lesson = Lesson::read(text)?;
         let warnings = lesson.each_part(Part::verify_answers)?.into_iter().zip(1..);
         let warnings = warnings
