@@ -30,9 +30,8 @@ const FAILED: &str = "failed: ";
 
 /// A trial handshake that has failed.
 ///
-/// The health report has no field for it, and the report's encoding is frozen. So it travels as one
-/// of the report's warnings, which release 0.1.5 prints as it is. Later releases parse that text,
-/// so its wording must not change.
+/// It travels as one of the health report's warnings. Release 0.1.6 sends and parses that text, so
+/// its wording must not change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedTrial {
     /// The dialed peer.

@@ -1,6 +1,6 @@
 //! The life cycle of a server, which runs all roles of a host and its gateway in one process. This
 //! crate determines how the server starts, forms or joins a cluster, and tracks the other members.
-//! Only `synod-gateway` and `synod-server` use it, so its API has no stability guarantee.
+//! `synod-gateway` and `synod-server` use it.
 //!
 //! A server is configured either by a cluster file, or by etcd's flags ("etcd mode").
 //!

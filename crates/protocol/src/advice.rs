@@ -21,8 +21,8 @@ pub const ROUTINE_WAIT: Duration = Duration::from_secs(10);
 const FORM: &str =
     "a new cluster must first be formed with `synod admin form`, or from a backup with `synod restore`";
 
-/// The text of [`Remedy::NewDisk`] for separate daemons. It must be a constant, because the public
-/// API exports it as `NEW_DISK_ADVICE`.
+/// The text of [`Remedy::NewDisk`] for separate daemons. Old `stopped-for-good` files end with it,
+/// so its wording must not change.
 pub(crate) const NEW_DISK: &str = "keep its data directory as it is; once `synod status` says that a quorum of acceptors is up without it, start \
      it with a new data directory and run `synod admin change --replace` with its name";
 

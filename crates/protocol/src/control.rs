@@ -1,5 +1,5 @@
-//! Control messages, which supplement the messages in [`crate::message`]. New variants in that
-//! module's enums would break the public API, so new messages go here.
+//! Control messages, which supplement the messages in [`crate::message`]. They have their own kind
+//! of frame, leave before the other messages of a batch, and may be handled below the role.
 //!
 //! To add a message, add a variant at the end of [`Control`], send it with
 //! [`Effects::send_control`](crate::role::Effects::send_control), and handle it in
@@ -350,7 +350,7 @@ impl Control {
 }
 
 /// The details that a gateway needs for etcd's response to a write, but that
-/// [`Outcome`](crate::command::Outcome) lacks. New fields in `Outcome` would break the public API.
+/// [`Outcome`](crate::command::Outcome) lacks. They aren't part of the replicated state.
 /// Puts and transactions need no receipt, because their ordinary replies have all the details.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Receipt {

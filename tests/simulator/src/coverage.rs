@@ -198,7 +198,7 @@ counters! {
 }
 
 counters! {
-    /// What is counted of long timeouts and slow disks. [`Happening`] is released, and can't grow.
+    /// What is counted of long timeouts and slow disks.
     pub(crate) enum Slowness;
 
     LongTimeout: "runs in which the lead moved at an election timeout of 2 s and more";

@@ -2,7 +2,7 @@
 //! process's messages. Control messages are the auxiliary ones, such as health reports.
 //!
 //! They have a ring buffer of their own, and are requested separately, because the wire format of
-//! trace events is frozen and has no variant for them.
+//! trace events has no variant for them.
 //!
 //! Some control messages are repeated at every tick. So messages with the same kind, peer and
 //! direction are merged into a single entry, called a *run*. When the ring is full, the run whose

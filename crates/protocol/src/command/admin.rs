@@ -1,5 +1,4 @@
-//! Administrative commands that are replicated through the log. New commands go here, because new
-//! variants of [`Operation`] would break the public API.
+//! Administrative commands that are replicated through the log. New commands go here.
 //!
 //! A command travels inside [`Operation::Rights`], the operation that changes permissions. A prefix
 //! distinguishes it from a real change of permissions. So the command is treated like such a

@@ -1,6 +1,6 @@
 //! The operation of a call, and its outcome.
 //!
-//! Both enums are released and exhaustive, so they get no more variants. A new command is an
+//! The bytes of both enums are in stored logs and in the state hash. A new command is an
 //! [`AdminCommand`](super::AdminCommand).
 
 use std::num::NonZeroU64;
