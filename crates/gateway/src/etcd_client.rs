@@ -55,7 +55,7 @@ impl EtcdClient {
     /// Connects to `endpoint`, with the TLS settings and the user credentials in `options`.
     ///
     /// # Errors
-    /// If `endpoint` is malformed or unreachable, or if the credentials can't be read or are refused.
+    /// If `endpoint` is malformed or unreachable, or the credentials are unreadable or refused.
     pub async fn connect(endpoint: &str, options: &ConnectOptions) -> Result<EtcdClient> {
         let mut channels = Vec::new();
         let mut first = Err(anyhow::anyhow!("no etcd endpoint was given"));

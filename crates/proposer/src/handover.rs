@@ -509,7 +509,7 @@ impl Handover {
         effects.set_timer(Timer::Handover, Delay::exactly(situation.times.patience_ms()));
     }
 
-    /// Handles [`Timer::Handover`]. That timer is never cancelled, so the handover may already be over.
+    /// Handles [`Timer::Handover`]. It is never cancelled, so the handover may already be over.
     pub(crate) fn on_timeout(&mut self, situation: &Situation, effects: &mut Out) {
         self.refuse_held(situation.other_leader(), effects);
         self.on_successor_failed(situation, effects);
