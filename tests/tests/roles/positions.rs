@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use synod_acceptor::{Acceptor, Durable, Record};
 use synod_proposer::{Proposer, Timer};
+use synod_protocol::advice::Deployment;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{BatchBuilder, Command};
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions, POSITION_STEP};
@@ -70,7 +71,7 @@ fn deliver_to(
 ) -> (Vec<(NodeId, Message)>, Option<String>) {
     let released =
         host::step(role, records, |role, effects| role.on_message(P1.into(), message, effects).unwrap());
-    (released.messages, released.halt.map(|halt| halt.fact))
+    (released.messages, released.halt.map(|halt| halt.worded(Deployment::Daemons)))
 }
 
 /// One incarnation of a proposer, with the acceptors that run.

@@ -1,5 +1,6 @@
 //! S12: positions of other acceptors' disks, in fresh, stale, reordered and misdirected messages.
 
+use synod_protocol::advice::Deployment;
 use synod_protocol::membership::disk_positions::POSITION_STEP;
 
 use super::*;
