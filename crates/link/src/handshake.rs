@@ -346,7 +346,13 @@ impl PendingLink {
         }
 
         let body = body?;
-        let (greeting, release) = wire::decode_greeting(&body)?;
+        let decoded = wire::decode_greeting(&body);
+        if let Err(WireError::Older { .. } | WireError::Newer { .. }) = decoded {
+            // Any greeting names this side's versions, so the other side can say what to upgrade.
+            let _ = self.greet(&Greeting::Made(Vec::new())).await;
+        }
+
+        let (greeting, release) = decoded?;
         self.reader.set_peer(
             release,
             wire::protocol_of_greeting(&body).ok_or(WireError::NotSynod)?,
