@@ -72,7 +72,7 @@ fn s12_a_rolled_back_disk_stops_and_says_what_to_do() {
         world
             .batch([(P1, reached(round, positions(&[(11, position), (22, 100)])))])
             .halt
-            .map(|halt| halt.fact)
+            .map(|halt| halt.worded(Deployment::Daemons))
     };
     assert_eq!(report(1, POSITION_STEP), None, "it is further on");
     for round in [1, 9] {
