@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::outcome::{At, CallError, Failure, Response};
 
 impl Client {
-    /// Runs an administrative command. Fails with [`Refusal::Unsound`] if the command requires a
+    /// Runs an administrative command. Fails with `Refusal::Unsound` if the command requires a
     /// higher cluster version than the current one.
     ///
     /// ```no_run
@@ -75,7 +75,7 @@ impl Client {
 
     /// Raises the maximum size of a value to `value_bytes`, which may be up to 4 MiB. Returns the
     /// resulting limit, which never decreases. Below cluster version 6, this fails with
-    /// [`Refusal::Unsound`].
+    /// `Refusal::Unsound`.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -88,7 +88,7 @@ impl Client {
     }
 
     /// Sets the storage quota, which limits the total size of all keys and values in bytes. A quota
-    /// of 0 means no limit. Puts that exceed the quota fail with [`Refusal::FULL`]. This method
+    /// of 0 means no limit. Puts that exceed the quota fail with `Refusal::FULL`. This method
     /// returns once the cluster has added up the sizes of all existing keys.
     ///
     /// ```no_run

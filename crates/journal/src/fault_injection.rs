@@ -4,7 +4,7 @@
 //!
 //! This module exists only in builds with debug assertions, and never ships. Faults are injected
 //! into a directory `DIR` if the file `DIR.harsh` exists when the directory is opened. The words in
-//! that file select the faults ([`DiskFaults`]), and are read again before each write.
+//! that file select the faults (`DiskFaults`), and are read again before each write.
 //!
 //! The process itself sees everything that it has written, as on any disk. The creation, renaming
 //! and removal of files are buffered too, until the directory is synced. So a kill also undoes

@@ -38,7 +38,8 @@ pub(crate) async fn send_greeting(
     send_introduced(cluster, Some(to), address, (greeting, None)).await
 }
 
-/// Like [`send_greeting`], with a daemon's introduction. Without `to`, any member may answer.
+/// Connects to `address`, and sends the first greeting with a daemon's introduction. Without `to`,
+/// any member may answer.
 pub async fn send_introduced(
     cluster: &Cluster,
     to: Option<NodeId>,

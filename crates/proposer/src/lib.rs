@@ -14,7 +14,7 @@
 //! | `reconfig` | reconfiguration | M2 to M4, M6, M10 |
 //! | `truncation` | log truncation | S11, M9 |
 //! | `intake`, `fair_queue`, `renewals` | which proposals wait, or are refused | A8, I14, D24 |
-//! | [`subscribers`], `cluster_version` | what learners want and allow | S7 |
+//! | `subscribers`, `cluster_version` | what learners want and allow | S7 |
 
 mod backpressure;
 mod cluster_version;

@@ -3,7 +3,7 @@
 //!
 //! A fault holds a handle to whatever it acts upon, so its caller only begins and ends it.
 //! [`Chaos`] and the [torture](crate::torture) choose targets and times. A fault that is dropped
-//! before its end leaves processes down or paused; [`Supervisor::restore_all`] brings them back.
+//! before its end leaves processes down or paused; `Supervisor::restore_all` brings them back.
 
 pub mod both;
 mod chaos;

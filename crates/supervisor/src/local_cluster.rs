@@ -7,7 +7,7 @@
 //! 3. [`LocalCluster::command`] returns a daemon's command, to which the caller may add flags and
 //!    environment variables. A [`Program`] describes the same command as plain data. The caller can
 //!    change its executable or cluster file, or run it under a wrapper such as valgrind.
-//! 4. [`OwnedProcess::spawn`] starts a process that the caller polls and stops. [`spawn_watched`]
+//! 4. [`OwnedProcess::spawn`] starts a process that the caller polls and stops. `spawn_watched`
 //!    starts a process whose exit is reported on a channel.
 //! 5. [`LocalCluster::form`] forms (bootstraps) the cluster, and
 //!    [`LocalCluster::wait_until_serving`] waits until the cluster serves requests.

@@ -2,7 +2,7 @@
 //! die. An injected fault can keep a process down until the fault ends.
 //!
 //! [`Supervisor`] runs the event loop, and receives an [`Observation`] for each status poll. Its
-//! [`Fleet`] owns the processes, and restarts each one after an exponential [`Backoff`].
+//! [`Fleet`] owns the processes, and restarts each one after an exponential `Backoff`.
 
 mod fleet;
 mod formation;

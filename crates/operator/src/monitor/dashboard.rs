@@ -15,7 +15,7 @@ pub(crate) const WINDOW_MS: u64 = 300_000;
 pub struct Dashboard {
     /// The cluster's name.
     pub name: String,
-    /// The time window to draw, in milliseconds. It grows from half a minute to [`WINDOW_MS`].
+    /// The time window to draw, in milliseconds. It grows from half a minute to `WINDOW_MS`.
     pub window_ms: u64,
     /// Whether the cluster works, and how many more processes may fail.
     pub verdict: Verdict,

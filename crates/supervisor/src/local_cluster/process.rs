@@ -1,5 +1,5 @@
 //! Handles for child processes. With an [`OwnedProcess`], the caller polls for the exit. With a
-//! [`WatchedProcess`], the exit is reported on a channel, which suits an event loop.
+//! `WatchedProcess`, the exit is reported on a channel, which suits an event loop.
 //!
 //! Both types keep the process's *lifeline* open, which is the pipe to its standard input. A daemon
 //! stops when that pipe is closed. Neither type signals a process after reaping it, so a signal
@@ -101,7 +101,7 @@ impl Drop for OwnedProcess {
     }
 }
 
-/// The exit of a [`WatchedProcess`].
+/// The exit of a `WatchedProcess`.
 #[derive(Debug)]
 pub struct Exit {
     /// The node that the process ran.
