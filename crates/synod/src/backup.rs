@@ -256,6 +256,9 @@ fn open_at(path: &Path, at: Option<Moment>) -> anyhow::Result<(File, Option<Repl
         Ok(_) | Err(_) => None,
     };
     let (file, replay) = found.with_context(|| format!("{}{}", path.display(), reach.unwrap_or_default()))?;
+    if at.is_none() {
+        series::check_archive_end(path, replay.reached.revision)?;
+    }
     Ok((file, Some(replay)))
 }
 

@@ -126,6 +126,11 @@ async fn i23_a_moment_at_which_the_archiver_was_away_is_restored_as_another_hist
     let next = new.put("next", "").await.unwrap().value;
     assert!(next > Revision(1_000_000_000_000), "a small bump stays below the clock: {next}");
     assert_eq!(new.leases().await.unwrap(), []);
+
+    // Nor does the archive hide a backup that is newer.
+    ended(&synod(&daemons, &["backup", "--keep=1", path]).await, 0);
+    assert!(alone(&daemons, "list --backup archive --count", 1).contains("add `--at 203`"));
+    assert_eq!(alone(&daemons, "list --backup archive --at 203 --count", 0), at_revision("101\n", 203));
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use jiff::civil::DateTime;
 use synod_console::eprintln;
 use synod_operator::archive::is_archive;
 use synod_operator::backup::{Reader, verify};
-use synod_protocol::ClusterId;
+use synod_protocol::{ClusterId, Revision};
 
 /// The file name of a new backup until it has been verified. The names of partly written backups
 /// also begin with this string.
@@ -226,6 +226,17 @@ pub(super) fn check_latest(path: &Path) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Fails if the archive in `directory`, which ends at `end`, lacks changes that a backup there has.
+pub(super) fn check_archive_end(directory: &Path, end: Revision) -> anyhow::Result<()> {
+    let is_later = |path: &PathBuf| parse_name(path).is_some_and(|(_, revision)| revision > end.0);
+    let Some(later) = backups_in(directory).into_iter().rfind(is_later) else { return Ok(()) };
+    bail!(
+        "the archive ends at revision {end}, but the backup {} has a higher revision\n\
+         hint: give the name of that file, or add `--at {end}` to use the archive",
+        later.display()
+    )
 }
 
 fn file_names(directory: &Path) -> io::Result<Vec<String>> {
