@@ -140,13 +140,7 @@ impl Remedy<'_> {
             (Remedy::FormWithoutSilent, LikeEtcd) => {
                 "leave them out of every member's --initial-cluster".into()
             }
-            (Remedy::RestoreWithoutSilent, _) => format!(
-                "{}. If those hosts may boot again with their old data, load the backup with `synod admin \
-                 recover BACKUP`. Unlike `synod restore`, that command makes the old members stop when \
-                 they return",
-                Remedy::FormWithoutSilent.worded(deployment)
-            ),
-            (Remedy::FormWithoutSilent, _) => {
+            (Remedy::FormWithoutSilent | Remedy::RestoreWithoutSilent, _) => {
                 "leave their hosts out of the cluster file, and restart the other members with that file \
                  (you can add the hosts later with `synod admin change --add`)"
                     .into()
