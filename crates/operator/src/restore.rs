@@ -95,7 +95,8 @@ pub enum RestoreError {
     /// The cluster's version is too low for a restore.
     #[error(
         "a restore needs cluster version 6 or later; nothing was changed\n\
-         hint: run `synod admin upgrade`, and then this command again"
+         hint: run `synod admin upgrade`, and then this command again. If an earlier release has begun \
+         this restore, finish it with that release"
     )]
     OldVersion,
     /// The cluster doesn't answer.

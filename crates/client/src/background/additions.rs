@@ -15,12 +15,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use synod_link::host::Spawner;
-use synod_protocol::command::{Operation, Record};
+use synod_protocol::command::{Operation, Record, Refusal};
 use synod_protocol::message::{Consistency, KeyRange};
 use synod_protocol::txn::{Action, Comparison, Condition, Predicate, Txn};
 use synod_protocol::{LeaseId, Revision};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tracing::warn;
 
 use crate::clock::{Deadline, conflict_pause, timeout_at, until};
 use crate::driver::{DriverHandle, ReplyReceiver};
@@ -166,6 +167,11 @@ impl Combiner {
                 },
                 None => Ok(true),
             };
+
+            if lease.is_some() && succeeded == Err(Failure::Refused(Refusal::Denied).into()) {
+                warn!(key = ?self.key, "below cluster version 5, a counter needs permission for all keys of its \
+                     lease; if `synod status` shows such a version, run `synod admin upgrade`");
+            }
 
             // Another write changed the key after the read, so back off and retry.
             if succeeded == Ok(false) {
