@@ -127,8 +127,14 @@ impl World {
 
         tracing::info!(?free, "TEST: lost hosts return");
         free.iter().for_each(|unit| self.pool.start(unit));
-        for unit in &free {
-            self.has_stopped(unit.id).await;
+        if self.pool.kind == Kind::Daemons && 2 * free.len() <= earlier.len() {
+            // Without a quorum, a proposer joins no cluster, and a learner may lack its roster. The
+            // acceptor relies on both. So they may keep waiting, but must not attract a client.
+            sleep(BRIEF).await;
+        } else {
+            for unit in &free {
+                self.has_stopped(unit.id).await;
+            }
         }
         Caller::of(self.pool.file(PRODUCTION, &earlier[0].hosts)).is_served_by(&self.who).await;
         free.iter().for_each(|unit| self.pool.kill(unit.id));
