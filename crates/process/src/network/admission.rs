@@ -251,11 +251,12 @@ impl Network {
     /// Sends a caller the reason for its refusal, and logs the details of both sides.
     fn refuse(&mut self, now: Duration, caller: &Caller, why: HandshakeRefusal) {
         let Caller { connection, address, hello, .. } = caller;
-        if why.is_routine() {
+        // A member that stops just after it has dialed is unreachable too.
+        if why.is_routine() || matches!(why, HandshakeRefusal::Unreachable { .. }) {
             // Log this only at debug level. If the refusals continue, the caller logs a warning
             // itself.
             self.complaints.refused.record_quietly();
-            debug!(caller = %hello.from, %address, %why, "not ready to accept a connection yet");
+            debug!(caller = %hello.from, %address, %why, "can't accept a connection yet");
         } else if let Some(total) = self.complaints.refused.record(now) {
             let ours = self.hello(hello.from);
             warn!(
