@@ -349,13 +349,15 @@ impl VerifyBackup {
         }
         let backups = series::backups_in(&self.file);
         let mut exit = Exit::Ok;
-        if backups.is_empty() || synod_operator::archive::is_archive(&self.file) {
-            exit = archive::verify(&self.file, self.output)?;
-        }
 
         // One corrupt file must not hide which of the others are intact.
         for error in backups.iter().filter_map(|path| self.verify(path).err()) {
             eprintln!("synod: {error:#}");
+            exit = Exit::Failed;
+        }
+
+        let is_archive = backups.is_empty() || synod_operator::archive::is_archive(&self.file);
+        if is_archive && archive::verify(&self.file, self.output)? != Exit::Ok {
             exit = Exit::Failed;
         }
         series::check_latest(&self.file)?;

@@ -129,7 +129,9 @@ async fn i23_a_moment_at_which_the_archiver_was_away_is_restored_as_another_hist
 
     // Nor does the archive hide a backup that is newer.
     ended(&synod(&daemons, &["backup", "--keep=1", path]).await, 0);
-    assert!(alone(&daemons, "list --backup archive --count", 1).contains("add `--at 203`"));
+    for command in ["list --backup archive --count", "verify-backup archive"] {
+        assert!(alone(&daemons, command, 1).contains("add `--at 203`"));
+    }
     assert_eq!(alone(&daemons, "list --backup archive --at 203 --count", 0), at_revision("101\n", 203));
 }
 

@@ -85,5 +85,6 @@ pub(crate) fn verify(directory: &Path, output: Format) -> anyhow::Result<Exit> {
             format!("{name}: gap: the changes after revision {} are missing", end.revision),
         );
     }
+    super::series::check_archive_end(directory, windows[windows.len() - 1].end.revision)?;
     Ok(if windows.len() == 1 { Exit::Ok } else { Exit::Failed })
 }
