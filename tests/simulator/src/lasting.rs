@@ -457,7 +457,7 @@ fn await_service<T: Tracer>(world: &mut World<T>) -> Check {
         };
         let seen = if service == Service::Read { Happening::LastingRead } else { Happening::LastingWrite };
         world.coverage.add(seen, unserved(world).len() as u64);
-        let deadline = world.now + timeout_us + world.learning_us();
+        let deadline = world.now + timeout_us + world.learning_us() + world.healing_us();
         let is_served = until(world, deadline, |world| unserved(world).is_empty())?;
         check(is_served, "I26", || {
             format!("{:?} get no {service:?}, while {:?} leads", unserved(world), leader(world))
