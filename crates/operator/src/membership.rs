@@ -23,7 +23,7 @@ pub use gateways::{current_gateways, gateway_address};
 pub use last_history::{LastHistory, wait_for_backfill};
 pub use lost_host::{HostError, HostReplacement};
 pub(crate) use reconfiguration::amend_roster;
-pub use reconfiguration::{copy_at_new_address, reconfigure};
+pub use reconfiguration::reconfigure;
 pub use self_replacement::{Confirmation, Obstacle};
 
 /// Timeout for one reply.
@@ -54,13 +54,6 @@ pub enum ReconfigurationError {
         "{0} is on another host, which would be unreachable because this cluster has no `tls` setting; nothing was changed"
     )]
     OtherHost(String),
-    /// A restored copy of the cluster runs at this new address.
-    #[error(
-        "a restored copy of this cluster runs at {0}, and the members would take it for their successor; the \
-         members were not changed\n\
-         hint: stop that copy, and delete its data"
-    )]
-    RestoredCopy(String),
     /// The reconfiguration has stopped making progress.
     #[error(
         "the membership change made no progress for {0:?} ({1}), but may still take effect\n\

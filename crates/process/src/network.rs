@@ -41,7 +41,7 @@ use synod_protocol::transport::handshake::{Greeting, Members, NodeIdentity};
 use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::{
     Cluster, ClusterId, ClusterVersion, Control, DiskPositions, Halt, HaltCause, NodeId, Placement,
-    PlacementEdits, Profile, Relation, Roster, Rosters, relation,
+    PlacementEdits, Profile, Roster, Rosters,
 };
 use tracing::{debug, info, trace, warn};
 
@@ -650,37 +650,41 @@ impl Network {
             return self.on_members_fetched(now, to, address, Err(failure_reason(reply)));
         };
 
-        let own = self.own_cluster();
-        let met = own.zip(Profile::of(&reported)).map(|(own, other)| {
-            let own = Profile { rosters: self.membership.rosters().in_force(), ..Profile::new(own) };
-            relation(&own, &other, self.is_current_address(&address))
-        });
-        match met {
-            Some(Relation::Successor) if self.successor.is_some() => {}
-            Some(Relation::Successor) => {
-                let fact = own.and_then(|own| reported.supersedes(own, &self.membership.rosters().now));
-                self.successor = fact.map(|fact| Successor::new(now, address.clone(), fact));
-                self.wake_by(now);
-            }
-            Some(Relation::Twin | Relation::Stranger) if self.identity().cluster.is_some() => {}
-            _ if reported.rosters.now.is_known() && !self.defers_removal(now, to, &reported) => {
-                self.learn_members(now, &reported);
-            }
-            _ => {}
+        let is_foreign =
+            self.identity().cluster.zip(reported.cluster).is_some_and(|(own, other)| own != other);
+        if self.replacement(to, &address, &reported).is_some() {
+            self.successor.get_or_insert_with(|| Successor::new(now, to, address.clone(), reported));
+            self.wake_by(now);
+        } else if !is_foreign && reported.rosters.now.is_known() && !self.defers_removal(now, to, &reported) {
+            self.learn_members(now, &reported);
         }
 
         self.on_members_fetched(now, to, address, Ok(took));
     }
 
+    /// Why this process must stop, if the cluster that has answered for `node` at `address` is the
+    /// successor of its own.
+    fn replacement(&self, node: NodeId, address: &str, other: &Members) -> Option<String> {
+        // The cluster file may spell the address differently from the roster.
+        let roster = self.own_roster();
+        let mut spellings = roster.addresses.get(&node).map(String::as_str).into_iter().chain([address]);
+        let is_copy = spellings.any(|address| roster.arrived_after_restore(address, &other.rosters.now));
+
+        if is_copy || !self.is_current_address(address) {
+            return None;
+        }
+        other.supersedes(self.own_cluster()?, roster)
+    }
+
     fn check_successor(&mut self, now: Duration) {
-        let Some(found) = self.successor.take().filter(|it| self.is_current_address(it.address())) else {
-            return;
-        };
+        // The roster may have been corrected since the other cluster was found.
+        let Some(found) = self.successor.take() else { return };
+        let Some(fact) = self.replacement(found.node, &found.address, &found.members) else { return };
 
         // An acceptor isn't connected to the other acceptors.
         let has_quorum = !matches!(self.node, NodeId::Acceptor(_)) && !self.is_isolated();
-        if let Some(halt) = found.halt(now, has_quorum && self.membership.rosters().now.is_known()) {
-            return self.notifications.push_back(Notification::Halt(halt));
+        if found.is_due(now, has_quorum && self.membership.rosters().now.is_known()) {
+            return self.notifications.push_back(Notification::Halt(HaltCause::Displaced.because(fact)));
         }
         self.successor = Some(found);
         self.wake_by(now + successor::POLL_INTERVAL);

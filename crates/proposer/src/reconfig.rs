@@ -274,7 +274,7 @@ impl Reconfiguration {
         request: ReconfigRequest,
         input: ReconfigInput<'_>,
     ) -> (ReconfigReply, Option<Transition>) {
-        if *self.rosters.now == request.next {
+        if self.rosters.now.is_same_request(&request.next) {
             return (ReconfigReply::Done { untold: self.unaware_acceptors(input.progress).collect() }, None);
         }
         if let Some(fault) = request.next.validation_error() {
@@ -282,7 +282,7 @@ impl Reconfiguration {
         }
 
         let transition = match self.step.target_mut() {
-            Some(target) if *target.roster == request.next => {
+            Some(target) if target.roster.is_same_request(&request.next) => {
                 (target.unrequested_ms, target.exempt) = (0, request.without);
                 None
             }

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_client::{CallError, Client, Options};
 use synod_link::host;
-use synod_operator::membership::{LastHistory, ReconfigurationError, copy_at_new_address, wait_for_backfill};
+use synod_operator::membership::{LastHistory, wait_for_backfill};
 use synod_protocol::cluster::{Protection, is_loopback};
 use synod_protocol::message::{FormStep, Formation, ReconfigReply, ReconfigRequest, Status};
 use synod_protocol::quorum::QuorumSystem;
@@ -247,13 +247,7 @@ async fn next_roster(
         }
     }
 
-    let cluster = registry.known().cluster;
-    if let Some(own) = cluster.filter(|_| moved.is_some())
-        && let Some(address) = copy_at_new_address(registry.file(), own, now, &roster).await
-    {
-        return Err(precondition(&ReconfigurationError::RestoredCopy(address).to_string()));
-    }
-
+    roster.record_arrivals(now, host::unix_time().as_millis() as u64);
     let announced = next.members.iter().filter(|member| !member.is_admitted);
     roster.annotate(next.annotation(), announced.map(|member| AcceptorId(member.number)));
     if roster.disks.len() != now.disks.len() {

@@ -9,15 +9,14 @@
 //! Reconfiguration is idempotent. An interrupted run can be repeated from any host, because each
 //! run compares the edit with the members that it finds.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use synod_link::host;
 use synod_protocol::cluster::{Protection, is_loopback};
 use synod_protocol::message::{FormStep, Formation, ReconfigProgress, ReconfigReply, ReconfigRequest};
 use synod_protocol::{
-    AcceptorId, ClientId, Cluster, ClusterId, ClusterVersion, DiskId, LearnerId, NodeId, ProposerId, Roster,
-    Rosters,
+    AcceptorId, Cluster, ClusterVersion, DiskId, LearnerId, NodeId, ProposerId, Roster, Rosters,
 };
 use tokio::time::{Instant, sleep};
 
@@ -82,7 +81,7 @@ pub(super) async fn reconfigure_and_move(
 
         refuse_older_releases(current, &moved, edit, timeout).await?;
         let disks = join_acceptors(current, &membership, &moved, edit, timeout, &mut report).await?;
-        let next = next_roster(&moved, edit, &disks)?;
+        let mut next = next_roster(&moved, edit, &disks)?;
         if file.with_rosters(&Rosters::formed(next.clone()), None).shared_address().is_some()
             && cluster_version(current).await < Some(ClusterVersion::V4)
         {
@@ -96,9 +95,7 @@ pub(super) async fn reconfigure_and_move(
         }
 
         keep_fault_tolerance(now, &next, edit.survive)?;
-        if let Some(address) = copy_at_new_address(file, membership.id, now, &next).await {
-            return Err(ReconfigurationError::RestoredCopy(address));
-        }
+        next.record_arrivals(now, host::unix_time().as_millis() as u64);
 
         let target = if is_same { (**now).clone() } else { next };
         if reported_number != Some(target.number) {
@@ -144,28 +141,6 @@ pub(crate) async fn amend_roster(
             return Ok(());
         }
     }
-}
-
-/// An address that `next` adds to `now`, and at which a restored copy of the cluster `own` runs.
-/// The copy would become that cluster's successor there, and all members would stop (rule S13).
-pub async fn copy_at_new_address(
-    file: &Cluster,
-    own: ClusterId,
-    now: &Roster,
-    next: &Roster,
-) -> Option<String> {
-    let mut added = BTreeSet::from_iter(next.nodes().map(|(_, address)| address));
-    added.retain(|address| now.nodes().all(|(_, known)| known != *address));
-
-    for address in added {
-        let reply = synod_link::members_at(file, address, ClientId(host::random()));
-        if let Ok(Ok(Some(members))) = tokio::time::timeout(SHORT_TIMEOUT, reply).await
-            && members.supersedes(own, now).is_some()
-        {
-            return Some(address.clone());
-        }
-    }
-    None
 }
 
 /// Refuses a roster that tolerates fewer failures than the current one, unless it still tolerates

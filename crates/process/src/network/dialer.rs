@@ -31,7 +31,8 @@ use synod_protocol::transport::handshake::{
     self, Greeting, HandshakeRefusal, Hello, NodeIdentity, StopOrder,
 };
 use synod_protocol::{
-    Backoff, ClusterId, ClusterName, DiskPositions, Introduction, Layout, NodeId, Profile, Rosters, Starts,
+    Backoff, ClusterId, ClusterName, DiskPositions, Introduction, Layout, NodeId, Profile, Roster, Rosters,
+    Starts,
 };
 use tracing::{Level, debug, error, info, warn};
 
@@ -722,10 +723,15 @@ impl Network {
         self.neighbours.foreign_cluster_at(self.chosen_cluster()?, node, address)
     }
 
+    /// The newest roster of this process's cluster that it knows, even before adoption.
+    pub(super) fn own_roster(&self) -> &Roster {
+        &self.adoption.rosters_of(self.own_cluster()).unwrap_or(self.membership.rosters()).now
+    }
+
     /// A compact summary of the members and their addresses. It is based on this process's current
     /// roster, or on its cluster file if it knows no roster.
     fn layout(&self) -> Layout {
-        let roster = &self.adoption.rosters_of(self.own_cluster()).unwrap_or(self.membership.rosters()).now;
+        let roster = self.own_roster();
         if roster.is_known() {
             Layout::of(roster.nodes().map(|(node, address)| (*node, address.as_str())))
         } else {

@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use synod_protocol::{Halt, HaltCause};
+use synod_protocol::NodeId;
+use synod_protocol::transport::handshake::Members;
 
 /// How long a process waits for a newer roster. That is two rounds of member discovery.
 const GRACE: Duration = Duration::from_secs(2);
@@ -17,25 +18,20 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A cluster that has replaced this process's cluster, provided that the roster is current.
 #[derive(Debug)]
 pub(super) struct Successor {
-    address: String,
-    /// The message with which the process stops.
-    fact: String,
+    /// The member for which it has answered, and where.
+    pub(super) node: NodeId,
+    pub(super) address: String,
+    pub(super) members: Members,
     found_at: Duration,
 }
 
 impl Successor {
-    pub(super) fn new(now: Duration, address: String, fact: String) -> Successor {
-        Successor { address, fact, found_at: now }
+    pub(super) fn new(now: Duration, node: NodeId, address: String, members: Members) -> Successor {
+        Successor { node, address, members, found_at: now }
     }
 
-    /// The address at which it answers.
-    pub(super) fn address(&self) -> &str {
-        &self.address
-    }
-
-    /// The reason to stop, once it is time.
-    pub(super) fn halt(&self, now: Duration, is_roster_confirmed: bool) -> Option<Halt> {
-        let is_due = is_roster_confirmed || now >= self.found_at + GRACE;
-        is_due.then(|| HaltCause::Displaced.because(self.fact.clone()))
+    /// Whether it is time to stop.
+    pub(super) fn is_due(&self, now: Duration, is_roster_confirmed: bool) -> bool {
+        is_roster_confirmed || now >= self.found_at + GRACE
     }
 }

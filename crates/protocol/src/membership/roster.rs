@@ -10,6 +10,7 @@
 //! The code that counts quorums is in `roster/counting.rs`. The steps of a reconfiguration are in
 //! `synod-proposer`. Ids such as M7 name the rules in `deploy/docs/specification.md`.
 
+mod arrivals;
 mod counting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +49,7 @@ pub struct Roster {
 ///   the etcd API.
 /// - The *announced* acceptors, which are expected to join in a later reconfiguration.
 /// - The clusters from which this cluster was restored or recovered, and when that happened.
+/// - When the cluster gained each new address (`roster/arrivals.rs`).
 ///
 /// The metadata is stored in `addresses`, under client IDs. That keeps it compatible with every
 /// release, because all releases store and forward such entries, and never connect to them.
@@ -55,6 +57,7 @@ impl Roster {
     const ANNOTATION: NodeId = NodeId::Client(ClientId(0));
     const ANCESTRY: NodeId = NodeId::Client(ClientId(u64::MAX));
     const SOURCES: NodeId = NodeId::Client(ClientId(u64::MAX - 1));
+    const ARRIVALS: NodeId = NodeId::Client(ClientId(u64::MAX - 2));
 
     /// Every acceptor, proposer and learner, with its address.
     pub fn nodes(&self) -> impl Iterator<Item = (&NodeId, &String)> {
@@ -126,7 +129,8 @@ impl Roster {
     /// Replaces the annotation and the list of announced acceptors.
     pub fn annotate(&mut self, text: String, announced: impl IntoIterator<Item = AcceptorId>) {
         self.addresses.retain(|node, _| {
-            !matches!(node, NodeId::Client(_)) || [Roster::ANCESTRY, Roster::SOURCES].contains(node)
+            !matches!(node, NodeId::Client(_))
+                || [Roster::ANCESTRY, Roster::SOURCES, Roster::ARRIVALS].contains(node)
         });
         self.addresses.extend(announced.into_iter().map(|id| (ClientId(id.0.into()).into(), String::new())));
         self.addresses.insert(Roster::ANNOTATION, text);
@@ -282,7 +286,7 @@ impl Rosters {
 mod tests {
     use super::*;
 
-    fn roster(number: u64, disks: &[(u16, u64)]) -> Roster {
+    pub(super) fn roster(number: u64, disks: &[(u16, u64)]) -> Roster {
         let disks: BTreeMap<_, _> = disks.iter().map(|(id, disk)| (AcceptorId(*id), DiskId(*disk))).collect();
         let quorums = QuorumSystem::majority(disks.keys().copied()).unwrap();
         let members = disks.keys().copied().map(NodeId::from);

@@ -41,8 +41,9 @@ pub(super) fn successor_of<'a>(
 
     seen.clusters().find(|other| {
         let is_restore = other.rosters.now.succession().is_some_and(|it| !it.is_recovery);
-        let addresses = if is_restore { &dialed } else { addresses };
-        relation(own, other, seen.count_at(other, addresses) > 0) == Relation::Successor
+        let mut addresses = if is_restore { &dialed } else { addresses }.clone();
+        addresses.retain(|address| !roster.arrived_after_restore(address, &other.rosters.now));
+        relation(own, other, seen.count_at(other, &addresses) > 0) == Relation::Successor
     })
 }
 

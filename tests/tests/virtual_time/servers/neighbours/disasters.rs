@@ -10,9 +10,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use synod_client::{Client, KeyRange, Options, Revision};
 use synod_operator::bootstrap;
-use synod_operator::membership::{Edit, MemberAddress, reconfigure};
 use synod_operator::restore::{self, Plan, RestoreError};
-use synod_protocol::AcceptorId;
 use tokio::time::{sleep, timeout};
 
 use super::applications::{BOUND, NEWS, watch_news};
@@ -208,28 +206,34 @@ fn s13_members_in_etcd_mode_stop_at_a_restore_on_one_of_their_hosts() {
 }
 
 #[test]
-fn s13_no_member_is_placed_at_the_address_of_a_running_rehearsal() {
+fn s13_a_rehearsal_stays_a_copy_when_a_member_moves_to_its_host() {
     for_several_seeds(1, async || {
-        let kind = each_of("DEPLOYMENT", &[Kind::Servers, Kind::Daemons]);
-        let world = World::without_callers(Pool::new(kind, false), &[1, 2, 3]).await;
+        let kind = each_of("DEPLOYMENT", &[Kind::Servers, Kind::Daemons, Kind::LikeEtcd]);
+        let mut world = World::new(kind, false, &[1, 2, 3]).await;
         let backup = world.save(false).await;
-        world.pool.start(&Unit::new("rehearsal", 4, &[4], Start::Joiner));
-        sleep(BRIEF).await;
-        let spare = world.pool.file("rehearsal", &[4]);
-        let client = Client::connect(spare, Options { deadline: PATIENT });
-        restore::load(&client, File::open(backup).unwrap(), Plan::default(), |_: &str| {}).await.unwrap();
-        world.pool.kill(3);
 
-        let moves = async || {
-            let moved = MemberAddress { node: AcceptorId(3).into(), address: world.pool.address(4, 7101) };
-            let edit = Edit { moved: Some(moved), without: [AcceptorId(3)].into(), ..Edit::default() };
-            reconfigure(&world.file(), &edit, PATIENT, |_| {}).await.is_ok()
-        };
-        assert!(!moves().await, "S13: a member moves to a rehearsal");
-        sleep(PATIENT).await;
-        assert_eq!([1, 2].map(|host| world.pool.error(host)), [None, None]);
-
+        let production = (std::mem::take(&mut world.members), world.who.clone());
+        world.restore_on(&[4], &backup).await;
+        let copy = world.members[&4].clone();
+        (world.members, world.who) = production;
         world.pool.kill(4);
-        assert!(moves().await, "a member can't move to a free host");
+
+        // The host becomes a member, and then starts the rehearsal's unit again.
+        world.add_member(4).await;
+        world.pool.start(&copy);
+        for restarted in [None, Some(2)] {
+            restarted.inspect(|host| world.pool.start(&world.members[host]));
+            sleep(4 * BRIEF).await;
+            assert_eq!([1, 2, 3].map(|host| world.pool.error(host)), [None, None, None], "S13");
+            assert!(world.try_calls(&[1, 2, 3]).await, "S13: a rehearsal has disturbed a client");
+        }
+
+        // A restore that follows the move does replace the cluster.
+        let old = world.members.clone();
+        world.restore_on(&[4], &backup).await;
+        [1, 2, 3].iter().for_each(|host| world.pool.start(&old[host]));
+        for host in [1, 2, 3] {
+            world.has_stopped(host).await;
+        }
     });
 }
