@@ -426,6 +426,14 @@ fn await_rest<T: Tracer>(world: &mut World<T>, least: Link) -> Check {
     }
 }
 
+/// How long healing takes at its configured rate, since a learner may reach no other acceptor. The
+/// leader fetches a chunk in one round, and sends it in the next.
+fn healing_us<T: Tracer>(world: &World<T>) -> Us {
+    let tuning = &world.plan.cluster.tuning;
+    let chunks = look(world, |now| now.unhealed_bytes()).div_ceil(tuning.chunk_bytes.min(tuning.heal_bytes));
+    chunks * 2 * world.plan.times().heal_ms * 1_000
+}
+
 /// The clients that have waited, and a new one, get what the topology owes them. Reads come first,
 /// since a write would fill the slots that they wait for.
 fn await_service<T: Tracer>(world: &mut World<T>) -> Check {
@@ -457,7 +465,7 @@ fn await_service<T: Tracer>(world: &mut World<T>) -> Check {
         };
         let seen = if service == Service::Read { Happening::LastingRead } else { Happening::LastingWrite };
         world.coverage.add(seen, unserved(world).len() as u64);
-        let deadline = world.now + timeout_us + world.learning_us() + world.healing_us();
+        let deadline = world.now + timeout_us + world.learning_us() + healing_us(world);
         let is_served = until(world, deadline, |world| unserved(world).is_empty())?;
         check(is_served, "I26", || {
             format!("{:?} get no {service:?}, while {:?} leads", unserved(world), leader(world))

@@ -379,28 +379,14 @@ impl<T: Tracer> World<T> {
     /// How long the learner that is furthest takes to learn the rest of the log, if the others are
     /// gone: until then no client is answered.
     pub(crate) fn learning_us(&self) -> Us {
-        let lacking_bytes = self.ledger.log_bytes(self.applied_slots().max().unwrap_or_default());
+        let applied = |process: &Running| match process {
+            Running::Learner(process) => process.role.stored.applied(),
+            Running::Acceptor(..) | Running::Proposer(_) | Running::Client(_) => Slot::ZERO,
+        };
+        let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
+        let lacking_bytes = self.ledger.log_bytes(processes.map(applied).max().unwrap_or_default());
         let chunks = lacking_bytes.div_ceil(self.plan.cluster.tuning.chunk_bytes);
         chunks * (self.plan.longest_trip_us() + self.slow_sync_us())
-    }
-
-    /// How long the last learner waits for its slots, if its only acceptor must be healed first.
-    /// The leader fetches a chunk in one round of healing, and sends it in the next.
-    pub(crate) fn healing_us(&self) -> Us {
-        let tuning = &self.plan.cluster.tuning;
-        let lacking_bytes = self.ledger.log_bytes(self.applied_slots().min().unwrap_or_default());
-        lacking_bytes.div_ceil(tuning.chunk_bytes.min(tuning.heal_bytes))
-            * 2
-            * self.plan.times().heal_ms
-            * 1_000
-    }
-
-    /// The last slot that each running learner has applied.
-    fn applied_slots(&self) -> impl Iterator<Item = Slot> {
-        self.nodes.iter().filter_map(|node| match &node.process {
-            Some(Running::Learner(process)) => Some(process.role.stored.applied()),
-            _ => None,
-        })
     }
 
     /// How long acceptors whose small disks are full may have to wait: for the learners' next

@@ -71,6 +71,14 @@ impl Topology<'_> {
         current
     }
 
+    /// The bytes that the leader must still send to heal an acceptor, over an open link.
+    pub(crate) fn unhealed_bytes(&self) -> u64 {
+        let is_reached =
+            |id: &&AcceptorId| self.leader.is_some_and(|leader| self.has(Link::Open, leader, **id));
+        let heads = self.acceptors.iter().filter(is_reached).filter_map(|id| self.ledger.durable(*id));
+        heads.map(|durable| durable.head().held).min().map_or(0, |held| self.ledger.log_bytes(held))
+    }
+
     /// Whether a learner can't catch up.
     pub(crate) fn has_left_behind(&self) -> bool {
         self.current(Link::Choked).len() < self.learners.len()
