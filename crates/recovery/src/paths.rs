@@ -169,7 +169,7 @@ fn search(
                 Ok(inner) => search(survivors, (path, &inner), depth - 1, found),
                 Err(error) => survivors.skip(&name, error),
             }
-        } else if kind.is_none()
+        } else if kind_of(std::slice::from_ref(path)).is_none()
             && [".backup", ".backup.gz", ".db", ".db.gz"].iter().any(|end| name.ends_with(end))
         {
             survivors.unnamed_backups.push(path.clone());

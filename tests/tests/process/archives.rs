@@ -133,6 +133,9 @@ async fn i23_a_moment_at_which_the_archiver_was_away_is_restored_as_another_hist
         assert!(alone(&daemons, command, 1).contains("add `--at 203`"));
     }
     assert_eq!(alone(&daemons, "list --backup archive --at 203 --count", 0), at_revision("101\n", 203));
+    daemons.kill_all();
+    let said = ended(&synod(&daemons, &["admin", "recover", path, "--yes"]).await, 1);
+    assert!(said.contains("archive/synod-"), "{said}");
 }
 
 #[tokio::test]

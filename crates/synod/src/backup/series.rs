@@ -234,7 +234,7 @@ pub(super) fn check_archive_end(directory: &Path, end: Revision) -> anyhow::Resu
     let Some(later) = backups_in(directory).into_iter().rfind(is_later) else { return Ok(()) };
     bail!(
         "the archive ends at revision {end}, but the backup {} has a higher revision\n\
-         hint: give the name of that file, or add `--at {end}` to use the archive",
+         hint: give the name of that file instead. To restore or read the archive, add `--at {end}`",
         later.display()
     )
 }
