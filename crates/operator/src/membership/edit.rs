@@ -181,7 +181,7 @@ pub fn next_roster(
 /// Describes the difference between two rosters in one line.
 pub(super) fn difference(current: &Roster, next: &Roster) -> String {
     let mut parts = Vec::new();
-    for (node, address) in &next.addresses {
+    for (node, address) in next.nodes() {
         match current.addresses.get(node) {
             None => parts.push(format!("{node} joins at {address}")),
             Some(before) if before != address => parts.push(format!("{node} moves to {address}")),
@@ -189,7 +189,7 @@ pub(super) fn difference(current: &Roster, next: &Roster) -> String {
         }
     }
     parts.extend(
-        current.addresses.keys().filter(|node| !next.contains(**node)).map(|node| format!("{node} leaves")),
+        current.nodes().filter(|(node, _)| !next.contains(**node)).map(|(node, _)| format!("{node} leaves")),
     );
     let is_new =
         |(id, disk): &(&AcceptorId, &DiskId)| current.disks.get(id).is_some_and(|before| before != *disk);
@@ -235,8 +235,10 @@ mod tests {
         let next = next_roster(&current(), &other, &disks(&[(4, 44)])).unwrap();
         assert_eq!((next.number, next.disks.clone()), (5, disks(&[(1, 11), (3, 33), (4, 44)])));
         assert!(!next.contains(AcceptorId(2)));
+        let mut requested = next.clone();
+        requested.record_arrivals(&current(), 1);
         assert_eq!(
-            difference(&current(), &next),
+            difference(&current(), &requested),
             "membership version 5: a4 joins at y:1, a2 leaves; then 1 of 3 acceptors may fail"
         );
         // Run again: nothing is left to do.
