@@ -652,8 +652,9 @@ impl Network {
 
         let is_foreign =
             self.identity().cluster.zip(reported.cluster).is_some_and(|(own, other)| own != other);
-        if self.replacement(to, &address, &reported).is_some() {
-            self.successor.get_or_insert_with(|| Successor::new(now, to, address.clone(), reported));
+        let found = Successor::new(now, to, address.clone(), reported.clone());
+        if self.reason_to_stop(&found).is_some() {
+            self.successor.get_or_insert(found);
             self.wake_by(now);
         } else if !is_foreign && reported.rosters.now.is_known() && !self.defers_removal(now, to, &reported) {
             self.learn_members(now, &reported);
@@ -662,29 +663,26 @@ impl Network {
         self.on_members_fetched(now, to, address, Ok(took));
     }
 
-    /// Why this process must stop, if the cluster that has answered for `node` at `address` is the
-    /// successor of its own.
-    fn replacement(&self, node: NodeId, address: &str, other: &Members) -> Option<String> {
-        // The cluster file may spell the address differently from the roster.
-        let roster = self.own_roster();
-        let mut spellings = roster.addresses.get(&node).map(String::as_str).into_iter().chain([address]);
-        let is_copy = spellings.any(|address| roster.arrived_after_restore(address, &other.rosters.now));
+    /// The newest roster of this process's cluster that it knows, even before adoption.
+    fn own_roster(&self) -> &Roster {
+        &self.adoption.rosters_of(self.own_cluster()).unwrap_or(self.membership.rosters()).now
+    }
 
-        if is_copy || !self.is_current_address(address) {
-            return None;
-        }
-        other.supersedes(self.own_cluster()?, roster)
+    /// Why this process must stop, if `found` is its cluster's successor.
+    fn reason_to_stop(&self, found: &Successor) -> Option<Halt> {
+        let own = self.own_cluster()?;
+        if self.is_current_address(found.address()) { found.halt(own, self.own_roster()) } else { None }
     }
 
     fn check_successor(&mut self, now: Duration) {
         // The roster may have been corrected since the other cluster was found.
         let Some(found) = self.successor.take() else { return };
-        let Some(fact) = self.replacement(found.node, &found.address, &found.members) else { return };
+        let Some(halt) = self.reason_to_stop(&found) else { return };
 
         // An acceptor isn't connected to the other acceptors.
         let has_quorum = !matches!(self.node, NodeId::Acceptor(_)) && !self.is_isolated();
         if found.is_due(now, has_quorum && self.membership.rosters().now.is_known()) {
-            return self.notifications.push_back(Notification::Halt(HaltCause::Displaced.because(fact)));
+            return self.notifications.push_back(Notification::Halt(halt));
         }
         self.successor = Some(found);
         self.wake_by(now + successor::POLL_INTERVAL);

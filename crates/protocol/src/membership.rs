@@ -2,6 +2,7 @@
 //! sites, and the rules for which acceptor disks count in a quorum. A disk counts only if the
 //! roster names it, and if it hasn't lost votes.
 
+mod arrivals;
 pub mod disk_positions;
 pub(crate) mod placement;
 pub(crate) mod predecessors;

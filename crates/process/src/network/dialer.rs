@@ -31,8 +31,7 @@ use synod_protocol::transport::handshake::{
     self, Greeting, HandshakeRefusal, Hello, NodeIdentity, StopOrder,
 };
 use synod_protocol::{
-    Backoff, ClusterId, ClusterName, DiskPositions, Introduction, Layout, NodeId, Profile, Roster, Rosters,
-    Starts,
+    Backoff, ClusterId, ClusterName, DiskPositions, Introduction, Layout, NodeId, Profile, Rosters, Starts,
 };
 use tracing::{Level, debug, error, info, warn};
 
@@ -721,11 +720,6 @@ impl Network {
 
     fn foreign_cluster_at(&self, node: NodeId, address: &str) -> Option<String> {
         self.neighbours.foreign_cluster_at(self.chosen_cluster()?, node, address)
-    }
-
-    /// The newest roster of this process's cluster that it knows, even before adoption.
-    pub(super) fn own_roster(&self) -> &Roster {
-        &self.adoption.rosters_of(self.own_cluster()).unwrap_or(self.membership.rosters()).now
     }
 
     /// A compact summary of the members and their addresses. It is based on this process's current

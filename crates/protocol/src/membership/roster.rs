@@ -10,7 +10,6 @@
 //! The code that counts quorums is in `roster/counting.rs`. The steps of a reconfiguration are in
 //! `synod-proposer`. Ids such as M7 name the rules in `deploy/docs/specification.md`.
 
-mod arrivals;
 mod counting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +17,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::arrivals::Arrivals;
 use super::predecessors::Predecessors;
 use super::succession::Succession;
 use crate::codec;
@@ -49,7 +49,7 @@ pub struct Roster {
 ///   the etcd API.
 /// - The *announced* acceptors, which are expected to join in a later reconfiguration.
 /// - The clusters from which this cluster was restored or recovered, and when that happened.
-/// - When the cluster gained each new address (`roster/arrivals.rs`).
+/// - When the cluster gained each new address (`arrivals.rs`).
 ///
 /// The metadata is stored in `addresses`, under client IDs. That keeps it compatible with every
 /// release, because all releases store and forward such entries, and never connect to them.
@@ -124,6 +124,42 @@ impl Roster {
     /// Whether this roster records any source clusters or predecessors.
     pub fn has_ancestors(&self) -> bool {
         self.contains(Roster::SOURCES) || self.contains(Roster::ANCESTRY)
+    }
+
+    fn arrivals(&self) -> Arrivals<'_> {
+        self.addresses.get(&Roster::ARRIVALS).map(|text| Arrivals::parse(text)).unwrap_or_default()
+    }
+
+    /// Records `time_ms` for the addresses that `previous` lacks. The others keep their times.
+    pub fn record_arrivals(&mut self, previous: &Roster, time_ms: u64) {
+        let earlier = previous.arrivals();
+        let mut arrivals = Arrivals::default();
+        for (_, address) in self.nodes() {
+            if previous.nodes().all(|(_, known)| known != address) {
+                arrivals.insert(address, time_ms);
+            } else if let Some(time_ms) = earlier.get(address) {
+                arrivals.insert(address, time_ms);
+            }
+        }
+
+        let text = arrivals.to_string();
+        self.addresses.remove(&Roster::ARRIVALS);
+        self.addresses.extend((!text.is_empty()).then_some((Roster::ARRIVALS, text)));
+    }
+
+    /// Whether this cluster gained `address` only after the cluster of `copy` was restored.
+    pub fn arrived_after_restore(&self, address: &str, copy: &Roster) -> bool {
+        let restore = copy.succession().filter(|load| !load.is_recovery);
+        restore.zip(self.arrivals().get(address)).is_some_and(|(restore, arrival)| arrival > restore.time_ms)
+    }
+
+    /// Whether the two rosters differ at most in their arrivals, as they do when a reconfiguration
+    /// is requested again.
+    pub fn is_same_request(&self, other: &Roster) -> bool {
+        let is_compared = |(node, _): &(&NodeId, &String)| **node != Roster::ARRIVALS;
+        let Roster { number, quorums, disks, addresses } = self;
+        (number, quorums, disks) == (&other.number, &other.quorums, &other.disks)
+            && addresses.iter().filter(is_compared).eq(other.addresses.iter().filter(is_compared))
     }
 
     /// Replaces the annotation and the list of announced acceptors.
@@ -286,7 +322,7 @@ impl Rosters {
 mod tests {
     use super::*;
 
-    pub(super) fn roster(number: u64, disks: &[(u16, u64)]) -> Roster {
+    fn roster(number: u64, disks: &[(u16, u64)]) -> Roster {
         let disks: BTreeMap<_, _> = disks.iter().map(|(id, disk)| (AcceptorId(*id), DiskId(*disk))).collect();
         let quorums = QuorumSystem::majority(disks.keys().copied()).unwrap();
         let members = disks.keys().copied().map(NodeId::from);
@@ -355,5 +391,45 @@ mod tests {
         bad[2].addresses.remove(&LearnerId(1).into());
         bad[3].disks.insert(AcceptorId(4), DiskId(44));
         assert!(bad.iter().all(|bad| bad.validation_error().is_some()));
+    }
+
+    fn loaded(time_ms: u64, is_recovery: bool) -> Roster {
+        let mut loaded = roster(1, &[(1, 11)]);
+        loaded.set_sources(&[], Some(Succession { time_ms, backup: None, is_recovery, roster: 1 }));
+        loaded
+    }
+
+    fn after(previous: &Roster, disks: &[(u16, u64)], time_ms: u64) -> Roster {
+        let mut next = roster(previous.number + 1, disks);
+        next.record_arrivals(previous, time_ms);
+        next.annotate(String::new(), []);
+        next
+    }
+
+    #[test]
+    fn s13_an_address_keeps_the_time_of_its_latest_arrival() {
+        let second = after(&roster(1, &[(1, 11)]), &[(1, 11), (2, 22)], 100);
+        let third = after(&second, &[(1, 11), (2, 23), (3, 33)], 200);
+        let late = |roster: &Roster, load: Roster| {
+            ["a1:1", "a2:1", "a3:1"].map(|address| roster.arrived_after_restore(address, &load))
+        };
+        assert_eq!(late(&third, loaded(99, false)), [false, true, true]);
+        assert_eq!(late(&third, loaded(100, false)), [false, false, true]);
+        assert_eq!(late(&third, loaded(99, true)), [false; 3], "a recovery is no copy");
+
+        let returned = after(&after(&third, &[(2, 23)], 300), &[(1, 12), (2, 23)], 400);
+        assert_eq!(late(&returned, loaded(399, false)), [true, false, false]);
+    }
+
+    #[test]
+    fn a_request_is_the_same_at_any_time() {
+        let first = roster(1, &[(1, 11)]);
+        let request = after(&first, &[(1, 11), (2, 22)], 100);
+        assert!(request.is_same_request(&after(&first, &[(1, 11), (2, 22)], 200)));
+        assert!(!request.is_same_request(&after(&first, &[(1, 11), (2, 23)], 100)));
+
+        let mut annotated = request.clone();
+        annotated.annotate("other".into(), []);
+        assert!(!request.is_same_request(&annotated));
     }
 }
