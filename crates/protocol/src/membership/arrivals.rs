@@ -4,33 +4,25 @@
 //! (rule S13). The copy must stay a copy if a member later moves to its host, and somebody starts
 //! it there again. So the roster records each *arrival* at an address, as a word `TIME@ADDRESS`.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
-/// The time of each address, in milliseconds since 1970, by the clock of the host that requested
-/// the reconfiguration.
-#[derive(Debug, Default)]
-pub(super) struct Arrivals<'a>(BTreeMap<&'a str, u64>);
+#[derive(Debug)]
+pub(super) struct Arrival<'a> {
+    pub(super) address: &'a str,
+    /// Milliseconds since 1970, by the clock of the host that requested the reconfiguration.
+    pub(super) time_ms: u64,
+}
 
-impl<'a> Arrivals<'a> {
-    /// Parses the words that [`fmt::Display`] writes.
-    pub(super) fn parse(text: &'a str) -> Arrivals<'a> {
-        let words = text.split(' ').filter_map(|word| word.split_once('@'));
-        Arrivals(words.filter_map(|(time_ms, address)| Some((address, time_ms.parse().ok()?))).collect())
-    }
-
-    pub(super) fn get(&self, address: &str) -> Option<u64> {
-        self.0.get(address).copied()
-    }
-
-    pub(super) fn insert(&mut self, address: &'a str, time_ms: u64) {
-        self.0.insert(address, time_ms);
+impl<'a> Arrival<'a> {
+    /// Parses the word that [`fmt::Display`] writes.
+    pub(super) fn parse(word: &'a str) -> Option<Arrival<'a>> {
+        let (time_ms, address) = word.split_once('@')?;
+        Some(Arrival { address, time_ms: time_ms.parse().ok()? })
     }
 }
 
-impl fmt::Display for Arrivals<'_> {
+impl fmt::Display for Arrival<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words = self.0.iter().map(|(address, time_ms)| format!("{time_ms}@{address}"));
-        f.write_str(&Vec::from_iter(words).join(" "))
+        write!(f, "{}@{}", self.time_ms, self.address)
     }
 }

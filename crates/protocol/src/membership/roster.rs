@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::arrivals::Arrivals;
+use super::arrivals::Arrival;
 use super::predecessors::Predecessors;
 use super::succession::Succession;
 use crate::codec;
@@ -56,8 +56,9 @@ pub struct Roster {
 impl Roster {
     const ANNOTATION: NodeId = NodeId::Client(ClientId(0));
     const ANCESTRY: NodeId = NodeId::Client(ClientId(u64::MAX));
+    /// Holds the source clusters, the succession and the arrivals, as words. They share an entry,
+    /// because release 0.1.6 would drop a new entry when it changes the annotation.
     const SOURCES: NodeId = NodeId::Client(ClientId(u64::MAX - 1));
-    const ARRIVALS: NodeId = NodeId::Client(ClientId(u64::MAX - 2));
 
     /// Every acceptor, proposer and learner, with its address.
     pub fn nodes(&self) -> impl Iterator<Item = (&NodeId, &String)> {
@@ -86,25 +87,33 @@ impl Roster {
         self.addresses.extend((!all.is_empty()).then(|| (Roster::ANCESTRY, all.to_string())));
     }
 
+    fn source_words(&self) -> impl Iterator<Item = &str> {
+        self.addresses.get(&Roster::SOURCES).into_iter().flat_map(|text| text.split(' '))
+    }
+
+    fn set_source_words(&mut self, words: impl Iterator<Item = String>) {
+        let text = Vec::from_iter(words).join(" ");
+        self.addresses.remove(&Roster::SOURCES);
+        self.addresses.extend((!text.is_empty()).then_some((Roster::SOURCES, text)));
+    }
+
     /// The cluster from whose data this cluster was restored or recovered, followed by that
     /// cluster's own source, if it is known.
     pub fn sources(&self) -> Vec<ClusterId> {
-        let ids = self.addresses.get(&Roster::SOURCES).into_iter().flat_map(|text| text.split(' '));
-        ids.filter_map(|id| u128::from_str_radix(id, 16).ok()).map(ClusterId).collect()
+        self.source_words().filter_map(|id| u128::from_str_radix(id, 16).ok()).map(ClusterId).collect()
     }
 
     /// When and how this cluster took the place of its source. `None` if it began empty, or was
     /// loaded by an import, from the output of `etcdutl`, or by a release before 0.2.0.
     pub fn succession(&self) -> Option<Succession> {
-        self.addresses.get(&Roster::SOURCES)?.split(' ').find_map(Succession::parse)
+        self.source_words().find_map(Succession::parse)
     }
 
-    /// Records the source clusters and the succession, if there are any. They share an entry,
-    /// because release 0.1.6 would drop a new entry when it changes the annotation.
+    /// Records the source clusters and the succession.
     pub fn set_sources(&mut self, all: &[ClusterId], succession: Option<Succession>) {
         let words = all.iter().map(ClusterId::to_string).chain(succession.map(|it| it.to_string()));
-        let text = Vec::from_iter(words).join(" ");
-        self.addresses.extend((!text.is_empty()).then_some((Roster::SOURCES, text)));
+        let arrivals = Vec::from_iter(self.arrivals().map(|it| it.to_string()));
+        self.set_source_words(words.chain(arrivals));
     }
 
     /// Whether this roster names the cluster `old` as a predecessor.
@@ -123,50 +132,47 @@ impl Roster {
 
     /// Whether this roster records any source clusters or predecessors.
     pub fn has_ancestors(&self) -> bool {
-        self.contains(Roster::SOURCES) || self.contains(Roster::ANCESTRY)
+        self.source_words().any(|word| Arrival::parse(word).is_none()) || self.contains(Roster::ANCESTRY)
     }
 
-    fn arrivals(&self) -> Arrivals<'_> {
-        self.addresses.get(&Roster::ARRIVALS).map(|text| Arrivals::parse(text)).unwrap_or_default()
+    fn arrivals(&self) -> impl Iterator<Item = Arrival<'_>> {
+        self.source_words().filter_map(Arrival::parse)
+    }
+
+    fn with_arrivals<'a>(&self, arrivals: impl IntoIterator<Item = Arrival<'a>>) -> Roster {
+        let others = self.source_words().filter(|word| Arrival::parse(word).is_none()).map(String::from);
+        let mut roster = self.clone();
+        roster.set_source_words(others.chain(arrivals.into_iter().map(|it| it.to_string())));
+        roster
     }
 
     /// Records `time_ms` for the addresses that `previous` lacks. The others keep their times.
     pub fn record_arrivals(&mut self, previous: &Roster, time_ms: u64) {
-        let earlier = previous.arrivals();
-        let mut arrivals = Arrivals::default();
-        for (_, address) in self.nodes() {
+        let addresses = BTreeSet::from_iter(self.nodes().map(|(_, address)| address.as_str()));
+        *self = self.with_arrivals(addresses.into_iter().filter_map(|address| {
             if previous.nodes().all(|(_, known)| known != address) {
-                arrivals.insert(address, time_ms);
-            } else if let Some(time_ms) = earlier.get(address) {
-                arrivals.insert(address, time_ms);
+                return Some(Arrival { address, time_ms });
             }
-        }
-
-        let text = arrivals.to_string();
-        self.addresses.remove(&Roster::ARRIVALS);
-        self.addresses.extend((!text.is_empty()).then_some((Roster::ARRIVALS, text)));
+            previous.arrivals().find(|earlier| earlier.address == address)
+        }));
     }
 
     /// Whether this cluster gained `address` only after the cluster of `copy` was restored.
     pub fn arrived_after_restore(&self, address: &str, copy: &Roster) -> bool {
-        let restore = copy.succession().filter(|load| !load.is_recovery);
-        restore.zip(self.arrivals().get(address)).is_some_and(|(restore, arrival)| arrival > restore.time_ms)
+        let Some(restore) = copy.succession().filter(|load| !load.is_recovery) else { return false };
+        self.arrivals().any(|arrival| arrival.address == address && arrival.time_ms > restore.time_ms)
     }
 
     /// Whether the two rosters differ at most in their arrivals, as they do when a reconfiguration
     /// is requested again.
     pub fn is_same_request(&self, other: &Roster) -> bool {
-        let is_compared = |(node, _): &(&NodeId, &String)| **node != Roster::ARRIVALS;
-        let Roster { number, quorums, disks, addresses } = self;
-        (number, quorums, disks) == (&other.number, &other.quorums, &other.disks)
-            && addresses.iter().filter(is_compared).eq(other.addresses.iter().filter(is_compared))
+        self.with_arrivals([]) == other.with_arrivals([])
     }
 
     /// Replaces the annotation and the list of announced acceptors.
     pub fn annotate(&mut self, text: String, announced: impl IntoIterator<Item = AcceptorId>) {
         self.addresses.retain(|node, _| {
-            !matches!(node, NodeId::Client(_))
-                || [Roster::ANCESTRY, Roster::SOURCES, Roster::ARRIVALS].contains(node)
+            !matches!(node, NodeId::Client(_)) || [Roster::ANCESTRY, Roster::SOURCES].contains(node)
         });
         self.addresses.extend(announced.into_iter().map(|id| (ClientId(id.0.into()).into(), String::new())));
         self.addresses.insert(Roster::ANNOTATION, text);
@@ -419,6 +425,20 @@ mod tests {
 
         let returned = after(&after(&third, &[(2, 23)], 300), &[(1, 12), (2, 23)], 400);
         assert_eq!(late(&returned, loaded(399, false)), [true, false, false]);
+    }
+
+    #[test]
+    fn s13_arrivals_and_sources_share_the_entry_that_every_release_keeps() {
+        let mut next = after(&roster(1, &[(1, 11)]), &[(1, 11), (2, 22)], 100);
+        assert!(!next.has_ancestors() && next.sources().is_empty() && next.succession().is_none());
+
+        let succession = loaded(50, false).succession();
+        next.set_sources(&[ClusterId(7)], succession);
+        let previous = next.clone();
+        next.record_arrivals(&previous, 200);
+        next.addresses.retain(|node, _| !matches!(node, NodeId::Client(id) if id.0 != u64::MAX - 1));
+        assert_eq!((next.sources(), next.succession()), (vec![ClusterId(7)], succession));
+        assert!(next.has_ancestors() && next.arrived_after_restore("a2:1", &loaded(99, false)));
     }
 
     #[test]
