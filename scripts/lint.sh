@@ -6,7 +6,9 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 commit=${1:?the first argument must be the commit whose files are exempt from linting}
-old=$(git -c core.quotePath=false ls-tree -r --name-only "$commit")
+# Its files stay exempt when they move.
+old=$(git -c core.quotePath=false ls-tree -r --name-only "$commit" &&
+    git -c core.quotePath=false diff --find-renames=90% -l0 --diff-filter=R --name-only "$commit")
 shell=() go=() python=() typed=()
 while IFS= read -r file; do
     [[ -f $file && ! -L $file ]] || continue

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use synod_operator::membership::MemberAddress;
+use synod_admin::membership::MemberAddress;
 use synod_protocol::cluster::tables;
 use synod_protocol::metamorphic::{SmallCaps, SmallCapsGuard};
 use synod_protocol::{Cluster, NodeId};

@@ -1,8 +1,8 @@
 //! Talks to a daemon without the client library, as anybody could who can reach its port.
 
 use std::time::Duration;
-use synod_operator::ScopedCluster;
 
+use synod_admin::ScopedCluster;
 use synod_link::Scope;
 use synod_link::{ByteStream, Link, LinkError, PendingLink, Socket, host};
 use synod_protocol::message::Status;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use synod_gateway::like_etcd::flag_table;
+use synod_server::like_etcd::flag_table;
 use synod_supervisor::local_cluster::OwnedProcess;
 use synod_tests::{Block, DEADLINE, command, new_folder};
 

@@ -231,7 +231,8 @@ pub struct Descent {
 }
 
 impl Descent {
-    pub(crate) fn record_in(&self, roster: &mut Roster) {
+    /// Writes the descent into the metadata of `roster`.
+    pub fn record_in(&self, roster: &mut Roster) {
         let mut sources = Vec::from_iter(self.replaces.iter().chain(&self.sources).copied());
         sources.dedup();
 
@@ -267,7 +268,7 @@ fn load_disk(cluster: &Cluster, old: Option<ClusterId>, formation: u128, accepto
 }
 
 /// Like [`form`], for a cluster that serves nothing until it is loaded up to `revision`.
-pub(crate) async fn form_for_load(
+pub async fn form_for_load(
     cluster: &Cluster,
     descent: &Descent,
     revision: Revision,

@@ -15,10 +15,11 @@ use synod_protocol::{ClusterId, LearnerId, StallReport};
 
 use crate::rpc::RpcError;
 use crate::scoped_cluster::ScopedCluster;
-pub(crate) use pipeline::Pipeline;
+pub use pipeline::Pipeline;
 
 /// The request for the next chunk of a transfer.
-pub(crate) trait ChunkRequest {
+pub trait ChunkRequest {
+    /// A learner's answer.
     type Chunk;
 
     /// Sends the request, and waits for its reply.
@@ -26,11 +27,11 @@ pub(crate) trait ChunkRequest {
 }
 
 /// Each learner's reply to a request that no learner could serve.
-pub(crate) type Rejected<R> = BTreeMap<LearnerId, Result<<R as ChunkRequest>::Chunk, RpcError>>;
+pub type Rejected<R> = BTreeMap<LearnerId, Result<<R as ChunkRequest>::Chunk, RpcError>>;
 
 /// Connections to learners, and the choice of the learner that serves the next chunk.
 #[derive(Debug)]
-pub(crate) struct ChunkFetcher {
+pub struct ChunkFetcher {
     learners: Vec<LearnerId>,
     /// The index of the current learner, modulo the number of learners.
     current: usize,
@@ -48,42 +49,38 @@ pub(crate) struct ChunkFetcher {
 
 impl ChunkFetcher {
     /// Fetches from `learners`, in this order.
-    pub(crate) fn new(
-        learners: Vec<LearnerId>,
-        cluster_id: Option<ClusterId>,
-        timeout: Duration,
-    ) -> ChunkFetcher {
+    pub fn new(learners: Vec<LearnerId>, cluster_id: Option<ClusterId>, timeout: Duration) -> ChunkFetcher {
         let (pipelines, notices) = Default::default();
         ChunkFetcher { learners, current: 0, cluster_id, timeout, pipelines, connections: 0, notices }
     }
 
     /// Replaces the learners. The first of them gets the next request.
-    pub(crate) fn set_learners(&mut self, learners: Vec<LearnerId>) {
+    pub fn set_learners(&mut self, learners: Vec<LearnerId>) {
         self.pipelines.retain(|learner, _| learners.contains(learner));
         (self.learners, self.current) = (learners, 0);
     }
 
     /// The learner that gets the next request. Panics if there are no learners.
-    pub(crate) fn learner(&self) -> LearnerId {
+    pub fn learner(&self) -> LearnerId {
         self.learners[self.current % self.learners.len()]
     }
 
     /// How many connections the fetcher has opened. A learner's restart breaks its connection. So
     /// if this number is unchanged, the learner that sent the last chunk hasn't restarted in
     /// between.
-    pub(crate) fn connections(&self) -> u64 {
+    pub fn connections(&self) -> u64 {
         self.connections
     }
 
     /// The reason why `learner` has deferred or failed its last request, if it has reported one.
-    pub(crate) fn notice(&self, learner: LearnerId) -> Option<&StallReport> {
+    pub fn notice(&self, learner: LearnerId) -> Option<&StallReport> {
         self.notices.get(&learner)
     }
 
     /// Fetches one chunk from the current learner. Cancel-safe: if the future is dropped, the
     /// connection is closed, so that a pending reply can't be mistaken for the reply to a later
     /// request.
-    pub(crate) async fn fetch<R: ChunkRequest>(
+    pub async fn fetch<R: ChunkRequest>(
         &mut self,
         cluster: &ScopedCluster,
         request: &mut R,
@@ -118,7 +115,7 @@ impl ChunkFetcher {
     }
 
     /// Tries each learner at most once, until `accept` returns a result for a chunk. Cancel-safe.
-    pub(crate) async fn fetch_from_any<R: ChunkRequest, T>(
+    pub async fn fetch_from_any<R: ChunkRequest, T>(
         &mut self,
         cluster: &ScopedCluster,
         request: &mut R,
@@ -137,7 +134,7 @@ impl ChunkFetcher {
     }
 
     /// See [`Pipeline::read_ahead`].
-    pub(crate) async fn read_ahead(&mut self) {
+    pub async fn read_ahead(&mut self) {
         let learner = self.learner();
         if let Some(pipeline) = self.pipelines.get_mut(&learner) {
             pipeline.read_ahead().await;

@@ -30,12 +30,12 @@ const SLOT_TIME_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct HistoryUnavailable(String);
 
 /// Each learner's reply to a request that no learner could serve.
-pub(crate) type Replies = BTreeMap<LearnerId, Result<HistoryReply, RpcError>>;
+pub type Replies = BTreeMap<LearnerId, Result<HistoryReply, RpcError>>;
 
 impl HistoryUnavailable {
     /// Describes each learner's reply. `obstacle` may return a more precise reason why a learner
     /// can't serve the request.
-    pub(crate) fn new<'a>(replies: &Replies, obstacle: impl Fn(LearnerId) -> Option<&'a str>) -> Self {
+    pub fn new<'a>(replies: &Replies, obstacle: impl Fn(LearnerId) -> Option<&'a str>) -> Self {
         let each = replies.iter().map(|(learner, reply)| match (reply, obstacle(*learner)) {
             (Ok(HistoryReply::Forgotten), _) => format!("{learner} has discarded it"),
             (Ok(HistoryReply::Refused(refusal)), _) => format!("{learner}: {refusal}"),
@@ -52,7 +52,7 @@ impl HistoryUnavailable {
 
 /// A request to a learner: either to send the history of a key, or to retain the history that an
 /// archive still needs.
-pub(crate) struct HistoryFetch(pub(crate) HistoryRequest);
+pub struct HistoryFetch(pub HistoryRequest);
 
 impl ChunkRequest for HistoryFetch {
     type Chunk = HistoryReply;

@@ -1,6 +1,5 @@
-//! Cluster administration: what the `synod` command does besides reading and writing keys. The
-//! supervisor, the gateway and the benchmark use it too. Printing, arguments and exit codes belong
-//! to the command.
+//! Forms, observes and changes a running cluster. The `synod` command, the supervisor, the gateway
+//! and the server use it. Printing, arguments and exit codes belong to the command.
 //!
 //! | subsystem | job |
 //! |---|---|
@@ -10,19 +9,17 @@
 //! | [`membership`] | member discovery and reconfiguration |
 //! | [`status`], [`monitor`] | fault tolerance at this moment, and a live dashboard |
 //! | [`explain`] | distributed tracing of a slot, or of the last minute |
-//! | [`backup`], [`restore`] | snapshot transfer into a file, and back into a new cluster |
-//! | [`history`], [`archive`] | MVCC history of a key; continuous archiving for point-in-time recovery |
+//! | [`history`], [`snapshot`] | read a learner's MVCC history, or its whole state at one slot |
+//! | [`chunk_fetcher`], [`waiter`], [`progress`] | long transfers: failover, retries and stalls |
 //! | [`place`], [`move_leader`] | sites and priorities; handover of the lead |
 //! | [`upgrade()`] | raises the cluster version |
 //! | [`divergence()`] | compares learners after divergence detection has raised an alarm |
 //! | [`certificates`] | a certificate authority for mutual TLS |
 //! | [`launch`], [`text`] | the command lines of daemons; escaping of keys and values |
 
-pub mod archive;
-pub mod backup;
 pub mod bootstrap;
 pub mod certificates;
-mod chunk_fetcher;
+pub mod chunk_fetcher;
 mod defragment;
 mod divergence;
 pub mod explain;
@@ -34,18 +31,16 @@ pub mod membership;
 pub mod monitor;
 mod placement;
 mod poller;
-mod progress;
+pub mod progress;
 mod redundancy;
-mod report;
-pub mod restore;
 pub mod rpc;
 mod scoped_cluster;
 mod scrub;
-mod source;
+pub mod snapshot;
 pub mod status;
 pub mod text;
 mod upgrade;
-mod waiter;
+pub mod waiter;
 
 pub use defragment::{DefragmentError, defragment};
 pub use divergence::{Divergence, DivergenceError, divergence, trust};
@@ -53,7 +48,6 @@ pub use handover::{MoveError, current_leader, move_leader};
 pub use placement::{PlaceError, SiteTolerance, edit_placement, place, placement};
 pub use poller::{PollHandler, StatusPoller};
 pub use redundancy::{NotRedundant, wait_for_redundancy};
-pub use report::{Level, LogReport, Report};
 pub use scoped_cluster::ScopedCluster;
 pub use scrub::{NothingToScrub, Scrubbed, scrub};
 pub use status::diagnosis::{Diagnosis, Finding};

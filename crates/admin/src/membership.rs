@@ -22,7 +22,7 @@ pub use edit::{AcceptorList, Edit, EditError, MemberAddress, next_roster, parse_
 pub use gateways::{current_gateways, gateway_address};
 pub use last_history::{LastHistory, wait_for_backfill};
 pub use lost_host::{HostError, HostReplacement};
-pub(crate) use reconfiguration::amend_roster;
+pub use reconfiguration::amend_roster;
 pub use reconfiguration::reconfigure;
 pub use self_replacement::{Confirmation, Obstacle};
 

@@ -36,10 +36,10 @@ pub async fn wait_for_redundancy(
     timeout: Duration,
     mut report: impl FnMut(&str),
 ) -> Result<ClusterStatus, NotRedundant> {
-    let mut waiter = Waiter::new();
+    let mut waiter = Waiter::default();
     let mut goal = None;
-    let mut steps = Progress::new();
-    let mut transfers = Progress::new();
+    let mut steps = Progress::default();
+    let mut transfers = Progress::default();
     loop {
         // Ignore the members' reports about their configuration files. Normally, a member that
         // couldn't restart with its cluster file doesn't count towards the fault tolerance. But the

@@ -27,7 +27,7 @@ use crate::scoped_cluster::ScopedCluster;
 
 /// Timeout of a status request, for connecting and then for each reply. It allows for several round
 /// trips between continents.
-pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a request got no reply.
 #[derive(Debug, thiserror::Error)]
@@ -209,7 +209,7 @@ impl Connection {
     }
 
     /// Describes a corruption in the process's files that isn't repaired yet, if there is one.
-    pub(crate) async fn corruption(&mut self) -> Result<Option<String>, RpcError> {
+    pub async fn corruption(&mut self) -> Result<Option<String>, RpcError> {
         Ok(self.health().await?.scrub.and_then(|scrub| scrub.unrepaired.into_iter().next()))
     }
 
@@ -255,7 +255,7 @@ impl Connection {
     }
 
     /// Queues a control message, which is sent before the next request.
-    pub(crate) fn push_control(&mut self, control: &Control) {
+    pub fn push_control(&mut self, control: &Control) {
         self.link.outbox.push_control(control);
     }
 
@@ -306,7 +306,7 @@ impl Connection {
     }
 
     /// The process at the other end.
-    pub(crate) fn peer(&self) -> NodeId {
+    pub fn peer(&self) -> NodeId {
         self.link.hello.from
     }
 
@@ -376,7 +376,7 @@ impl Connection {
 
     /// Sends the queued messages, and waits for a frame that `extract` accepts. The wait continues
     /// beyond `timeout` for as long as the bytes of a frame keep arriving.
-    pub(crate) async fn receive<A>(
+    pub async fn receive<A>(
         &mut self,
         timeout: Duration,
         extract: impl FnMut(Received<ToClient>) -> Option<A>,

@@ -22,6 +22,10 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use synod_admin::ScopedCluster;
+use synod_admin::history::{HistoryFetch, HistoryUnavailable};
+use synod_admin::membership::{self, ReconfigurationError};
+use synod_admin::waiter::Waiter;
 use synod_client::{CallError, Client};
 use synod_link::host;
 use synod_protocol::message::{Consistency, HistoryRequest};
@@ -31,11 +35,7 @@ pub use synod_store::history::{RecoveryTarget as Moment, Replay};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backup::{BackUpError, ReadError};
-use crate::history::{HistoryFetch, HistoryUnavailable};
-use crate::membership::{self, ReconfigurationError};
-use crate::scoped_cluster::ScopedCluster;
 use crate::source::{DISCOVERY_TIMEOUT, Source};
-use crate::waiter::Waiter;
 use files::Files;
 use history_stream::HistoryStream;
 pub use keyless::KeylessState;
@@ -241,7 +241,7 @@ impl Archiver<'_> {
         pause: Duration,
         mut work: impl AsyncFnMut() -> Result<(), ArchiveError>,
     ) -> Result<(), ArchiveError> {
-        let mut waiter = Waiter::new();
+        let mut waiter = Waiter::default();
         loop {
             match work().await {
                 Err(ArchiveError::OtherCluster) => return Err(ArchiveError::OtherCluster),

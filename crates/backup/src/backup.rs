@@ -11,10 +11,7 @@ mod bbolt;
 mod etcd_members;
 mod etcd_rights;
 mod etcd_snapshot;
-mod gateway_facts;
 mod reader;
-mod snapshot_transfer;
-mod state_at_slot;
 mod target;
 
 use std::io;
@@ -22,6 +19,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use synod_admin::ScopedCluster;
+use synod_admin::chunk_fetcher::Rejected;
+use synod_admin::rpc::RpcError;
+use synod_admin::snapshot::{ChunkReply, SnapshotTransfer};
+use synod_admin::waiter::Waiter;
 use synod_client::{CallError, Client};
 use synod_link::LinkError;
 use synod_link::host;
@@ -30,17 +32,10 @@ use synod_protocol::{Cluster, LearnerId, Revision, Slot, Stage};
 use synod_store::{SnapshotReader, SnapshotSummary};
 use tokio::time::Instant;
 
-use crate::chunk_fetcher::Rejected;
-use crate::rpc::RpcError;
-use crate::scoped_cluster::ScopedCluster;
 use crate::source::{Source, describe_lag};
-use crate::waiter::Waiter;
 pub use etcd_members::etcd_members;
 pub use etcd_snapshot::Flaw;
-pub use gateway_facts::GatewayFacts;
 pub use reader::{ReadError, Reader, Unpacked, Verified, spool, verify};
-use snapshot_transfer::{ChunkReply, SnapshotTransfer};
-pub use state_at_slot::{StateAtSlot, StateFetch, StateFetchError};
 pub use target::{Target, sync_directory};
 
 /// How many snapshots are tried before a backup gives up.
@@ -192,7 +187,7 @@ enum Attempt {
 impl<R: FnMut(&str)> Download<R> {
     pub(crate) fn new(source: Source, min_slot: Slot, report: R) -> Download<R> {
         let source = source.for_backup();
-        let waiter = Waiter::new();
+        let waiter = Waiter::default();
         Download { source, waiter, min_slot, has_contact: false, report }
     }
 

@@ -23,6 +23,10 @@ mod revisions;
 use std::fs::File;
 use std::io::Seek;
 
+use synod_admin::bootstrap::FormError;
+use synod_admin::membership::ReconfigurationError;
+use synod_admin::status::how_to_finish;
+use synod_admin::waiter::STALL_TIMEOUT;
 use synod_client::{CallError, Client};
 use synod_link::host;
 use synod_protocol::command::{AdminCommand, Refusal};
@@ -30,13 +34,9 @@ use synod_protocol::rights::{Rights, RightsChange, Secret};
 use synod_protocol::{ClusterId, ClusterVersion, Lineage, Revision};
 
 use crate::backup::{Flaw, ReadError, Reader, Verified};
-use crate::bootstrap::FormError;
-use crate::membership::ReconfigurationError;
 use crate::report::{Level, Report};
-use crate::waiter::STALL_TIMEOUT;
 pub use absent::absent_founders;
 pub use first_copy::FirstCopy;
-pub(crate) use lineage::how_to_finish;
 use lineage::{Content, Start};
 use misfits::Misfits;
 use pipeline::Progress;

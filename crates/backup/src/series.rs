@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-use synod_console::eprintln;
-use synod_operator::archive::is_archive;
-use synod_operator::backup::{Reader, verify};
 use synod_protocol::{ClusterId, Revision};
+
+use crate::archive::is_archive;
+use crate::backup::{Reader, sync_directory, verify};
+use crate::report::{Level, Report};
 
 /// The file name of a new backup until it has been verified. The names of partly written backups
 /// also begin with this string.
@@ -50,7 +51,8 @@ fn open_lock(directory: &Path) -> anyhow::Result<File> {
 }
 
 /// A locked directory of backups that are named `synod-TIME-rREVISION.backup`.
-pub(super) struct Series {
+#[derive(Debug)]
+pub struct Series {
     directory: PathBuf,
     _lock: File,
 }
@@ -58,7 +60,7 @@ pub(super) struct Series {
 impl Series {
     /// Locks the directory, which is created if it is missing, and removes the leftovers of an
     /// interrupted backup.
-    pub(super) fn open(directory: &Path) -> anyhow::Result<Series> {
+    pub fn open(directory: &Path) -> anyhow::Result<Series> {
         let shown = directory.display();
         let lock = open_lock(directory)?;
         lock.try_lock().with_context(|| format!("cannot lock {shown}, which another backup may be using"))?;
@@ -71,13 +73,13 @@ impl Series {
     }
 
     /// The path to which the caller must write the new backup.
-    pub(super) fn unverified(&self) -> PathBuf {
+    pub fn unverified(&self) -> PathBuf {
         self.directory.join(UNVERIFIED)
     }
 
     /// Verifies the new backup and gives it its final name. Only then are all but the newest `keep`
     /// backups deleted. Returns the new backup's path.
-    pub(super) fn finish(self, keep: usize) -> anyhow::Result<PathBuf> {
+    pub fn finish(self, keep: usize, mut report: impl Report) -> anyhow::Result<PathBuf> {
         let verified = verify(File::open(self.unverified())?)
             .context("cannot read the new backup back from the disk, so no older backup was deleted")?;
         let revision = verified.summary.revision.0;
@@ -92,8 +94,8 @@ impl Series {
         let path = self.directory.join(&name);
         fs::rename(self.unverified(), &path)?;
         let linked = self.link_latest(&name);
-        synod_operator::backup::sync_directory(&self.directory)?;
-        self.prune(&path, keep)?;
+        sync_directory(&self.directory)?;
+        self.prune(&path, keep, &mut report)?;
 
         let latest = self.directory.join(LATEST);
         match linked {
@@ -107,7 +109,9 @@ impl Series {
                 latest.display()
             ),
             // Only warn, because some file systems have no symbolic links.
-            Err(error) => eprintln!("warning: cannot point {LATEST} to the new backup: {error}"),
+            Err(error) => {
+                report.line(Level::Warning, &format!("cannot point {LATEST} to the new backup: {error}"))
+            }
         }
         Ok(path)
     }
@@ -124,7 +128,7 @@ impl Series {
 
     /// Deletes all but `keep` backups of the cluster that `newest` comes from, and of the clusters
     /// from which that one descends. Any other backup may be the only remaining copy of its data.
-    fn prune(&self, newest: &Path, keep: usize) -> anyhow::Result<()> {
+    fn prune(&self, newest: &Path, keep: usize, report: &mut impl Report) -> anyhow::Result<()> {
         let own = Header::read(newest).context("cannot read the new backup back from the disk")?;
         let mut family = BTreeSet::from([own.cluster]);
         family.extend(own.source.map(Some));
@@ -145,9 +149,10 @@ impl Series {
                     continue;
                 }
             };
-            eprintln!(
-                "warning: keeping the backup {}, {why}; delete it if you don't need it",
-                path.display()
+            let shown = path.display();
+            report.line(
+                Level::Warning,
+                &format!("keeping the backup {shown}, {why}; delete it if you don't need it"),
             );
         }
         Ok(())
@@ -182,7 +187,7 @@ impl Header {
 
 /// The backups that `--keep` has written into `directory`, the oldest first. There are none if it
 /// isn't a directory that can be listed.
-pub(super) fn backups_in(directory: &Path) -> Vec<PathBuf> {
+pub fn backups_in(directory: &Path) -> Vec<PathBuf> {
     let paths = file_names(directory).unwrap_or_default().into_iter().map(|name| directory.join(name));
     let mut backups = Vec::from_iter(paths.filter(|path| parse_name(path).is_some()));
     backups.sort_by_key(|path| parse_name(path));
@@ -191,7 +196,7 @@ pub(super) fn backups_in(directory: &Path) -> Vec<PathBuf> {
 
 /// The backup that `--keep` wrote last into `directory`. A copy of the directory may lack the link.
 /// If the directory also holds an archive, its name stands for the archive.
-pub(super) fn newest_in(directory: &Path) -> Option<PathBuf> {
+pub fn newest_in(directory: &Path) -> Option<PathBuf> {
     if is_archive(directory) {
         return None;
     }
@@ -203,7 +208,7 @@ pub(super) fn newest_in(directory: &Path) -> Option<PathBuf> {
 
 /// Fails if `path` stands for the newest backup of a directory, and an older backup there may have
 /// data that the cluster has lost since. Only the user knows which of them should be restored.
-pub(super) fn check_latest(path: &Path) -> anyhow::Result<()> {
+pub fn check_latest(path: &Path) -> anyhow::Result<()> {
     let is_link = path.ends_with(LATEST) && path.is_symlink();
     let directory = if is_link { path.with_file_name(".") } else { path.into() };
     let Some(newest) = newest_in(&directory) else { return Ok(()) };
@@ -229,7 +234,7 @@ pub(super) fn check_latest(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Fails if the archive in `directory`, which ends at `end`, lacks changes that a backup there has.
-pub(super) fn check_archive_end(directory: &Path, end: Revision) -> anyhow::Result<()> {
+pub fn check_archive_end(directory: &Path, end: Revision) -> anyhow::Result<()> {
     let is_later = |path: &PathBuf| parse_name(path).is_some_and(|(_, revision)| revision > end.0);
     let Some(later) = backups_in(directory).into_iter().rfind(is_later) else { return Ok(()) };
     bail!(

@@ -12,16 +12,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use synod_admin::ScopedCluster;
+use synod_admin::chunk_fetcher::{ChunkFetcher, ChunkRequest, Rejected};
+use synod_admin::membership;
+use synod_admin::progress::{CatchUp, Progress};
+use synod_admin::rpc::{Connection, STATUS_TIMEOUT};
 use synod_client::Client;
 use synod_protocol::message::{LearnerStatus, Status};
 use synod_protocol::{ClusterId, Freshness, LearnerId, NodeId, Slot, StallReport};
 use tokio::time::Instant;
-
-use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest, Rejected};
-use crate::membership;
-use crate::progress::{CatchUp, Progress};
-use crate::rpc::{Connection, STATUS_TIMEOUT};
-use crate::scoped_cluster::ScopedCluster;
 
 /// Timeout for connecting, and then for the next bytes of a chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -77,7 +76,7 @@ impl Source {
             statuses: BTreeMap::new(),
             avoided: None,
             is_outdated: true,
-            catch_up: Progress::new(),
+            catch_up: Progress::default(),
             fetcher: ChunkFetcher::new(Vec::new(), cluster_id, CHUNK_TIMEOUT),
         }
     }

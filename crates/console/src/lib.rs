@@ -141,3 +141,6 @@ pub fn randomize_caps() {
         metamorphic::SmallCaps { seed, with_rules: false }.in_process();
     }
 }
+
+/// The environment variable that sets the number of a gateway's worker threads.
+pub const GATEWAY_THREADS_VARIABLE: &str = "SYNOD_GATEWAY_THREADS";

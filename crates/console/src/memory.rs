@@ -13,11 +13,13 @@
 
 #[cfg(target_os = "linux")]
 mod allocator;
+mod budget;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod trimming;
 
+pub use budget::response_budget_bytes;
 use synod_protocol::cluster::{Override, Settings};
 
 /// The environment variable for the setting `memory_bytes`, which overrides the system's limits.

@@ -252,16 +252,12 @@ impl Arguments {
     }
 }
 
-/// The environment variable that sets the number of a gateway's worker threads. The gateway reads
-/// it itself.
-pub const GATEWAY_THREADS_VARIABLE: &str = "SYNOD_GATEWAY_THREADS";
-
 /// The environment variable that allows a data directory on any tmpfs.
 pub(crate) const ALLOW_TMPFS_VARIABLE: &str = "SYNOD_ALLOW_TMPFS";
 
 /// The environment variables that are neither flags nor tuning keys, and are read where they apply.
 const OTHER_VARIABLES: [&str; 5] = [
-    GATEWAY_THREADS_VARIABLE,
+    synod_console::GATEWAY_THREADS_VARIABLE,
     ALLOW_TMPFS_VARIABLE,
     synod_protocol::cluster::OpenPort::VARIABLE,
     synod_link::ALLOW_ANONYMOUS_CLIENTS,

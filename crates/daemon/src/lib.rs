@@ -59,7 +59,7 @@ mod transport;
 mod verdict;
 
 pub use condition::{Condition, RoleReport};
-pub use config::{Arguments, ConfigError, GATEWAY_THREADS_VARIABLE, LogFormat, RoleKind, tuning_overrides};
+pub use config::{Arguments, ConfigError, LogFormat, RoleKind, tuning_overrides};
 pub use data_dir::cluster_version::CLUSTER_VERSION_FILE;
 pub use data_dir::cluster_version::read as recorded_cluster_version;
 pub use data_dir::tmpfs::refuse_tmpfs;
@@ -67,7 +67,7 @@ pub use embedded::serve;
 pub use failure::Failure;
 pub use gate::{Access, Caller, Gate};
 pub use logging::{READY, begin_gateway_log};
-pub use memory::{fit_to_memory, memory_gauge, response_budget_bytes};
+pub use memory::{fit_to_memory, memory_gauge};
 pub use probes::Probes;
 pub use role_set::{RolePort, RoleSet, RoleStop};
 pub use scrubber::find_corrupt_files;

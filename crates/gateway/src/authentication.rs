@@ -29,7 +29,7 @@ const PRUNE_THRESHOLD: Cap<usize> = Cap::size(1_024, 1..=2);
 
 /// How tokens expire and whether this gateway issues them, as set by etcd's `--auth-token` flag.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum TokenPolicy {
+pub enum TokenPolicy {
     /// `simple`: each use restarts a token's time to live.
     #[default]
     Sliding,
@@ -42,12 +42,13 @@ pub(crate) enum TokenPolicy {
 
 /// How a gateway issues and accepts tokens.
 #[derive(Default)]
-pub(crate) struct TokenConfig {
-    pub(crate) policy: TokenPolicy,
+pub struct TokenConfig {
+    /// When tokens expire, and whether the gateway issues any.
+    pub policy: TokenPolicy,
     /// The signing key derived from the key file in `--auth-token jwt`. Tokens signed with this key
     /// survive a restart of all members at once. Other signing keys exist only in memory, and are
     /// lost then.
-    pub(crate) lasting_key: Option<SigningKey>,
+    pub lasting_key: Option<SigningKey>,
 }
 
 /// The authentication state that all threads of a gateway share.

@@ -1,6 +1,6 @@
 //! Serves etcd's Cluster service, which lists and changes the members.
 //!
-//! A cluster in etcd mode has a [member list](synod_member::member_list), which these RPCs change.
+//! A cluster in etcd mode has a [member list](crate::member_list), which these RPCs change.
 //! In any other cluster, the gateways are reported as the members. Requests to change them are
 //! rejected before they reach this module, because such a cluster is reconfigured with
 //! `synod admin change`.
@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures::future::try_join3;
 use synod_client::Consistency;
 use synod_link::host;
-use synod_member::member_list::{Change, Registry, change, checked_urls, reach_moved};
 use tokio::time::timeout;
 
 use crate::api::etcdserverpb::{
@@ -20,6 +19,7 @@ use crate::api::etcdserverpb::{
 };
 use crate::context::{Audience, CallContext};
 use crate::error::EtcdError;
+use crate::member_list::{Change, Registry, change, checked_urls, reach_moved};
 use crate::membership::for_clients;
 use crate::settings::REQUEST_TIMEOUT;
 

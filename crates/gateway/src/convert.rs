@@ -21,22 +21,22 @@ pub(crate) fn parse_enum<E: TryFrom<i32>>(field: &str, number: i32) -> Result<E,
 }
 
 /// A revision in etcd's numbering, where an empty store is at 1.
-pub(crate) fn etcd_revision(revision: Revision) -> i64 {
+pub fn etcd_revision(revision: Revision) -> i64 {
     i64::try_from(revision.0).unwrap_or(i64::MAX).saturating_add(1)
 }
 
 /// The revision in a request. Zero and negative numbers mean none.
-pub(crate) fn parse_revision(revision: i64) -> Option<Revision> {
+pub fn parse_revision(revision: i64) -> Option<Revision> {
     u64::try_from(revision).ok()?.checked_sub(1).map(Revision)
 }
 
 /// The lease in a request. Zero means none.
-pub(crate) fn parse_lease_id(id: i64) -> Option<LeaseId> {
+pub fn parse_lease_id(id: i64) -> Option<LeaseId> {
     NonZeroU64::new(id.cast_unsigned()).map(LeaseId)
 }
 
 /// A lease id for etcd's messages. Zero means none.
-pub(crate) fn etcd_lease_id(lease: Option<LeaseId>) -> i64 {
+pub fn etcd_lease_id(lease: Option<LeaseId>) -> i64 {
     lease.map_or(0, |lease| lease.0.get().cast_signed())
 }
 
@@ -65,7 +65,8 @@ pub(crate) fn permission(keys: &KeyRange, access: Access) -> Permission {
     Permission { perm_type: perm_type.into(), key: keys.first.clone(), range_end }
 }
 
-pub(crate) fn key_value(StoredKeyValue { key, record }: StoredKeyValue) -> KeyValue {
+/// Converts a stored key into etcd's message.
+pub fn key_value(StoredKeyValue { key, record }: StoredKeyValue) -> KeyValue {
     let Record { stamp: KeyMetadata { created, modified, version }, value, lease } = record;
     KeyValue {
         key,
@@ -78,7 +79,7 @@ pub(crate) fn key_value(StoredKeyValue { key, record }: StoredKeyValue) -> KeyVa
 }
 
 /// The inverse of [`key_value`].
-pub(crate) fn stored_key_value(kv: KeyValue) -> StoredKeyValue {
+pub fn stored_key_value(kv: KeyValue) -> StoredKeyValue {
     let [created, modified] =
         [kv.create_revision, kv.mod_revision].map(|it| parse_revision(it).unwrap_or_default());
     let stamp = KeyMetadata { created, modified, version: kv.version.unsigned_abs() };
@@ -86,7 +87,7 @@ pub(crate) fn stored_key_value(kv: KeyValue) -> StoredKeyValue {
 }
 
 /// A count as the signed integer of etcd's messages.
-pub(crate) fn to_i64(count: u64) -> i64 {
+pub fn to_i64(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 

@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use synod_client::rights::RightsError;
 use synod_client::{CallError, Failure, RecipeError};
-use synod_member::member_list::ChangeError;
 use synod_protocol::command::Refusal;
 use tonic::{Code, Status};
+
+use crate::member_list::ChangeError;
 
 /// The reason why a request failed. The errors that the gateway's own code must recognize have
 /// their own variants, and the rest are `Other`.

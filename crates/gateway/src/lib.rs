@@ -2,40 +2,39 @@
 //!
 //! It is stateless, so any number of gateways may run, anywhere, and a client may switch between
 //! them at any time. It caches no keys and makes no decisions about rights: the cluster does that.
-//! [`Server`] owns the ports and the threads, and [`import`] copies from an etcd.
+//! [`Server`] owns the ports and the threads. The crate `synod-server` builds the programs that run
+//! it, alone or beside a host's roles.
 //!
 //! The modules form layers, and each uses only those in its own row and below:
 //!
 //! | layer | modules |
 //! |---|---|
-//! | the gateway's part in a server, and in a member in etcd's place | `composition`, `like_etcd` |
 //! | ports, HTTP, JSON, routing | `server` |
 //! | etcd's services | `kv`, `watch`, `lease`, `lock`, `election`, `auth`, `cluster`, `maintenance` |
 //! | one call | `grpc`, `context`, `metrics`, `list_keeper` |
 //! | state that calls share | `authentication`, `membership`, `limits`, `shared_watch`, `count_cache`, `origin` |
-//! | etcd's vocabulary | [`api`], `convert`, `error`, `version`, [`settings`] |
+//! | the member's own state | [`member_list`], [`local_roles`] |
+//! | etcd's vocabulary | [`api`], [`convert`], `error`, `version`, [`settings`], [`syntax`] |
 
 pub mod api;
 mod audit;
 mod auth;
 mod authentication;
 mod cluster;
-pub mod composition;
 mod context;
-mod convert;
+pub mod convert;
 mod count_cache;
 mod election;
 mod error;
-pub mod etcd_client;
 mod grpc;
-pub mod import;
 mod kv;
 mod lease;
-pub mod like_etcd;
 mod limits;
 mod list_keeper;
+pub mod local_roles;
 mod lock;
 mod maintenance;
+pub mod member_list;
 mod membership;
 mod metrics;
 mod origin;
@@ -44,11 +43,19 @@ mod server;
 pub mod settings;
 mod shared_watch;
 mod slow_requests;
+pub mod syntax;
 mod util;
 mod version;
 mod watch;
 
+pub use authentication::{TokenConfig, TokenPolicy};
+pub use membership::discover_etcd_cluster_id;
+pub use membership::signing_keys::lasting_key;
 pub use server::authority::filter_authorities;
 pub use server::bare::serve_bare;
-pub use server::{ListenConfig, Server, ready_message};
+pub use server::http2::max_calls;
+pub use server::rules::{IDLE_TIMEOUT, PortRules, SubjectCounts};
+pub use server::starting::StartingProbes;
+pub use server::{Beside, ListenConfig, Server, ready_message};
+pub use util::HostExecutor;
 pub use version::VERSION;

@@ -148,7 +148,7 @@ impl CallContext {
         let slot = self.refresh_status(Audience::Users).await?.slot;
 
         let cluster = self.membership.poller().with_members(self.membership.cluster());
-        let result = synod_operator::defragment(&cluster, slot).await;
+        let result = synod_admin::defragment(&cluster, slot).await;
         self.membership.poller().refresh().await;
         // Use `FailedPrecondition`, so that etcd's clients show the reason instead of retrying
         // until their deadline.

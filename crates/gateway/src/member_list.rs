@@ -13,7 +13,5 @@ mod reconfiguration;
 mod registry;
 
 pub use list::{Change, ChangeError, Entry, MemberList, checked_urls, stable_id};
-pub(crate) use reconfiguration::SILENCE_TIMEOUT;
-pub use reconfiguration::{REQUEST_TIMEOUT, change, reach_moved};
-pub(crate) use registry::Report;
-pub use registry::{Known, Registry};
+pub use reconfiguration::{REQUEST_TIMEOUT, SILENCE_TIMEOUT, change, reach_moved};
+pub use registry::{ACCEPTOR_TIMEOUT, Known, Registry, Report};

@@ -4,7 +4,7 @@
 //! proposers and learners aren't members in this sense, and are reconfigured with `synod admin`.
 //! Each gateway publishes a *card* with its ID, name and URLs, and the [`poller`] collects the
 //! cards of the other gateways. A cluster in etcd mode instead takes its members from a [replicated
-//! list](synod_member::member_list).
+//! list](crate::member_list).
 //!
 //! One member must be reported as the leader, because some backup tools run only on the leader's
 //! host. If the leading proposer shares a server with a gateway, that gateway is reported.
@@ -21,11 +21,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
+use synod_admin::ScopedCluster;
 use synod_console::host_check::host;
 use synod_console::memory::MemoryGauge;
-use synod_daemon::Probes;
-use synod_member::member_list::{Entry, MemberList, Registry, stable_id};
-use synod_operator::ScopedCluster;
 use synod_protocol::cluster::Protection;
 use synod_protocol::{Cluster, ProposerId};
 use tokio::net::{UdpSocket, lookup_host};
@@ -33,8 +31,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::api::etcdserverpb::Member;
 use crate::limits::Limiters;
+use crate::local_roles::LocalRoles;
+use crate::member_list::{Entry, MemberList, Registry, stable_id};
 use crate::membership::poller::{Card, ClusterPoller, POLL_INTERVAL};
-use crate::settings::{REQUEST_TIMEOUT, Settings, address, is_connectable, socket_path};
+use crate::settings::{REQUEST_TIMEOUT, Settings};
+use crate::syntax::{address, is_connectable, socket_path};
 
 /// This gateway's identity and configuration, and its view of the other gateways. All threads share
 /// one instance.
@@ -54,7 +55,7 @@ pub(crate) struct Membership {
     /// This gateway's entry in the member list.
     card: Member,
     /// Reports the health of the server's other roles. `None` for a standalone gateway.
-    probes: Option<Probes>,
+    local_roles: Option<Arc<dyn LocalRoles>>,
     /// The member list, in etcd mode.
     registry: Option<Arc<Registry>>,
 }
@@ -74,8 +75,8 @@ pub(crate) fn etcd_cluster_id(cluster: &Cluster) -> u64 {
 
 /// Like [`etcd_cluster_id`], but first queries the cluster. If the cluster has a member list,
 /// returns the cluster ID in that list.
-pub(crate) async fn discover_etcd_cluster_id(cluster: &Cluster) -> u64 {
-    let found = synod_operator::membership::discover(cluster, REQUEST_TIMEOUT).await.ok();
+pub async fn discover_etcd_cluster_id(cluster: &Cluster) -> u64 {
+    let found = synod_admin::membership::discover(cluster, REQUEST_TIMEOUT).await.ok();
     let list = found.and_then(|found| MemberList::of(&found.rosters.now));
     list.map_or_else(|| etcd_cluster_id(cluster), |list| list.cluster_id)
 }
@@ -185,7 +186,7 @@ impl Membership {
         port: FirstPort<'_>,
         memory: MemoryGauge,
         settings: Settings,
-        probes: Option<Probes>,
+        local_roles: Option<Arc<dyn LocalRoles>>,
         registry: Option<Arc<Registry>>,
     ) -> Membership {
         let mut urls = settings.advertise_client_urls.clone();
@@ -222,7 +223,7 @@ impl Membership {
             poller: ClusterPoller::new(),
             limiters: Limiters::measured(&cluster.tuning, memory),
             card,
-            probes,
+            local_roles,
             registry,
         }
     }
@@ -255,8 +256,8 @@ impl Membership {
         &self.limiters
     }
 
-    pub(crate) fn probes(&self) -> Option<&Probes> {
-        self.probes.as_ref()
+    pub(crate) fn local_roles(&self) -> Option<&dyn LocalRoles> {
+        self.local_roles.as_deref()
     }
 
     pub(crate) fn registry(&self) -> Option<&Registry> {
@@ -280,8 +281,8 @@ impl Membership {
 
     /// Polls the cluster, and publishes this gateway's card, until the future is dropped.
     pub(crate) async fn run_poller(&self) {
-        let card = synod_operator::gateway_card(&self.card.encode_to_vec(), synod_console::RELEASE);
-        let proposer = self.probes().and_then(Probes::proposer);
+        let card = synod_admin::gateway_card(&self.card.encode_to_vec(), synod_console::RELEASE);
+        let proposer = self.local_roles().and_then(LocalRoles::proposer);
         tokio::join!(biased; self.poller.run(&self.cluster, &card, proposer), self.follow_list());
     }
 
@@ -398,7 +399,9 @@ impl Membership {
         }
         let cards = self.poller.cards().into_iter();
         let others = cards.filter_map(|card| Some((card.proposer?, Member::decode(card.bytes).ok()?.id)));
-        others.chain(self.probes().and_then(Probes::proposer).map(|own| (own, self.member_id))).collect()
+        others
+            .chain(self.local_roles().and_then(LocalRoles::proposer).map(|own| (own, self.member_id)))
+            .collect()
     }
 
     /// Returns the ID of the member that is reported as the leader.

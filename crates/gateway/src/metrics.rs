@@ -39,9 +39,9 @@ impl Exporter {
             Arc::new(Exporter { membership, started: Instant::now(), processes: Mutex::default() });
 
         // Inside a `synod-server`, the gateway's metrics become part of the server's metrics page.
-        if let Some(probes) = exporter.membership.probes() {
+        if let Some(roles) = exporter.membership.local_roles() {
             let weak = Arc::downgrade(&exporter);
-            probes.include_gateway(Box::new(move || {
+            roles.include_gateway(Box::new(move || {
                 let page = OptionFuture::from(weak.upgrade().map(|it| async move { it.page().await }));
                 page.map(Option::unwrap_or_default).boxed()
             }));
@@ -52,8 +52,8 @@ impl Exporter {
     /// Returns the body of `/metrics`. Inside a `synod-server`, it includes the metrics of the
     /// server's roles.
     pub(crate) async fn render(&self) -> String {
-        if let Some(probes) = self.membership.probes() {
-            return probes.metrics().await.expect("a server reports the roles that don't answer");
+        if let Some(roles) = self.membership.local_roles() {
+            return roles.metrics().await;
         }
 
         let mut page = MetricsPage::default();

@@ -35,14 +35,12 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use futures::future::{join, select_all};
+use futures::future::{BoxFuture, join, select_all};
+use synod_admin::ScopedCluster;
 use synod_client::Options;
 use synod_console::file_limit;
 use synod_console::memory::MemoryGauge;
-use synod_daemon::Probes;
 use synod_link::{AdvertisedHosts, host};
-use synod_member::member_list::Registry;
-use synod_operator::ScopedCluster;
 use synod_protocol::Cluster;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
@@ -51,7 +49,9 @@ use tracing::{debug, warn};
 
 use crate::authentication::{Logins, TokenConfig};
 use crate::limits::Limiters;
-use crate::membership::{FirstPort, Membership, scheme};
+use crate::local_roles::LocalRoles;
+use crate::member_list::{Entry, Registry};
+use crate::membership::{FirstPort, Membership, entry_of, scheme};
 use crate::metrics::{self, Exporter};
 use crate::server::client_pool::ClientPool;
 use crate::server::connection_memory::{ConnectionMemory, OpenConnection};
@@ -85,6 +85,17 @@ pub fn ready_message(addresses: &[String]) -> String {
 /// An accepted connection and the configuration of its port, as sent to a worker.
 type Accepted = (Socket, Arc<ListenConfig>, Option<OpenConnection>);
 
+/// The other parts of a server that has a gateway. The default is for a gateway that runs alone.
+#[derive(Default)]
+pub struct Beside {
+    /// The server's roles.
+    pub roles: Option<Arc<dyn LocalRoles>>,
+    /// The member list. Present only in etcd mode.
+    pub registry: Option<Arc<Registry>>,
+    /// How tokens are issued.
+    pub tokens: TokenConfig,
+}
+
 /// A running gateway: the ports to which etcd clients connect, and the threads that serve them.
 #[derive(Debug)]
 pub struct Server {
@@ -115,20 +126,28 @@ impl Server {
     /// # Errors
     /// If an address is in use, or a thread can't be started.
     pub async fn bind(cluster: &Cluster, ports: Vec<ListenConfig>, settings: Settings) -> io::Result<Server> {
-        Server::bind_beside(&ScopedCluster::of(cluster), ports, settings, TokenConfig::default(), None, None)
-            .await
+        Server::bind_beside(&ScopedCluster::of(cluster), ports, settings, Beside::default()).await
     }
 
-    /// Like [`Server::bind`], with the extra arguments for a gateway inside a `synod-server`.
-    /// `probes` gives access to the health and metrics of the server's roles. `registry` is the
-    /// member list of a cluster in etcd mode.
-    pub(crate) async fn bind_beside(
+    /// Like [`Server::bind`], for a gateway inside a server. The future is boxed, so that it is
+    /// compiled and optimized in this crate.
+    ///
+    /// # Errors
+    /// As for `bind`.
+    pub fn bind_beside(
+        cluster: &ScopedCluster,
+        ports: Vec<ListenConfig>,
+        settings: Settings,
+        beside: Beside,
+    ) -> BoxFuture<'_, io::Result<Server>> {
+        Box::pin(Server::start(cluster, ports, settings, beside))
+    }
+
+    async fn start(
         cluster: &ScopedCluster,
         ports: Vec<ListenConfig>,
         mut settings: Settings,
-        tokens: TokenConfig,
-        probes: Option<Probes>,
-        registry: Option<Arc<Registry>>,
+        Beside { roles, registry, tokens }: Beside,
     ) -> io::Result<Server> {
         let cluster = &cluster.affiliated();
         file_limit::raise_limit();
@@ -160,7 +179,7 @@ impl Server {
         let memory_bytes = memory.usage().limit_bytes;
         let has_own_urls = !settings.advertise_client_urls.is_empty();
         let membership =
-            Arc::new(Membership::new(cluster, port, memory.clone(), settings, probes, registry).await);
+            Arc::new(Membership::new(cluster, port, memory.clone(), settings, roles, registry).await);
         if let Some(key) = tokens.lasting_key {
             membership.poller().key_ring().add(key);
         }
@@ -285,17 +304,23 @@ impl Server {
     }
 
     /// Whether the cluster has a leader. Becomes false only after some seconds without a leader.
-    pub(crate) fn has_leader(&self) -> bool {
+    pub fn has_leader(&self) -> bool {
         self.membership.poller().has_leader()
     }
 
-    pub(crate) fn membership(&self) -> &Membership {
-        &self.membership
+    /// Whether etcd's clients are told that this gateway's member is the leader.
+    pub fn is_leader(&self) -> bool {
+        self.membership.is_leader()
+    }
+
+    /// The member ID, name and URLs that the gateway reports to clients as its own.
+    pub fn card(&self) -> Entry {
+        entry_of(self.membership.card().clone())
     }
 
     /// Like [`Server::close`], but asynchronous. In a `synod-server`, the calling thread can thus
     /// keep running the server's roles while the gateway shuts down.
-    pub(crate) async fn drain(self) {
+    pub async fn drain(self) {
         drop((self.listeners, self.workers));
         self.draining.closed().await;
     }

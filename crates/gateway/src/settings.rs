@@ -1,13 +1,11 @@
-//! The settings of one gateway, and their parsers. The flags have etcd's names.
+//! The settings of one gateway. The flags have etcd's names.
 
 use std::time::Duration;
 
 use clap::Parser;
-use synod_member::syntax;
 
-pub(crate) use synod_console::host_check::host;
-pub(crate) use synod_member::member_list::REQUEST_TIMEOUT;
-pub(crate) use syntax::is_connectable;
+pub(crate) use crate::member_list::REQUEST_TIMEOUT;
+use crate::syntax::{interval, url};
 
 /// Time between two attempts of a stream that waits through an outage.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -46,32 +44,4 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings::parse_from([""])
     }
-}
-
-/// Parses a duration in Go's syntax, or nanoseconds as in etcd's config file. As in etcd, 0 means
-/// ten minutes, and the minimum is 0.1 s.
-///
-/// # Errors
-/// If the text is in neither form.
-pub fn interval(text: &str) -> Result<Duration, String> {
-    syntax::interval(text)
-}
-
-/// Validates a URL, and normalizes it to `SCHEME://HOST:PORT`. `unix://PATH` and `unixs://PATH`
-/// stay as they are.
-///
-/// # Errors
-/// If it lacks one of the three, or has more.
-pub fn url(text: &str) -> Result<String, String> {
-    syntax::url(text)
-}
-
-/// The file that a `unix://` or `unixs://` URL names.
-pub(crate) fn socket_path(url: &str) -> Option<&str> {
-    syntax::socket_path(url)
-}
-
-/// A URL without its scheme.
-pub fn address(url: &str) -> &str {
-    syntax::address(url)
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use hyper::Uri;
-pub(crate) use synod_console::host_check::host;
-use synod_operator::text::excerpt;
+use synod_admin::text::excerpt;
+pub use synod_console::host_check::host;
 pub use synod_protocol::cluster::parse_duration as duration;
 
 /// Parses an interval. It is either a duration in Go's syntax, such as `5s`, or a number of

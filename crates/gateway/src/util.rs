@@ -15,7 +15,7 @@ pub(crate) fn unix_seconds() -> u64 {
 /// An executor that spawns hyper's tasks through `synod_link::host`. Tests simulate many hosts in
 /// one runtime, and each task must stay on the simulated host of its connection.
 #[derive(Clone, Copy)]
-pub(crate) struct HostExecutor;
+pub struct HostExecutor;
 
 impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for HostExecutor {
     #[inline]

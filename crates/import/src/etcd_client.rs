@@ -4,28 +4,27 @@
 mod options;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use hyper::http::uri::PathAndQuery;
+pub use options::ConnectOptions;
+use parking_lot::Mutex;
 use prost::Message;
 use synod_client::KeyRange;
 use synod_client::rights::Secret;
+use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
+use synod_gateway::api::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, ResponseHeader,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
 use tokio::sync::mpsc;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
-
-use crate::api::etcdserverpb::watch_request::RequestUnion;
-use crate::api::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, ResponseHeader,
-    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-};
-use crate::util::lock;
-pub use options::ConnectOptions;
 
 /// A connection to an etcd cluster. It reconnects after a failure, and fails over to the next
 /// endpoint if it has several.
@@ -109,7 +108,7 @@ impl EtcdClient {
             Err(error) if format!("{error:#}").contains("authentication is not enabled") => None,
             Err(error) => return Err(error),
         };
-        *lock(&self.token) = token;
+        *self.token.lock() = token;
         Ok(())
     }
 
@@ -122,7 +121,7 @@ impl EtcdClient {
         let mut request = Request::new(message);
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         request.metadata_mut().insert("hasleader", "true".parse()?);
-        if let Some(Secret(token)) = &*lock(&self.token) {
+        if let Some(Secret(token)) = &*self.token.lock() {
             request.metadata_mut().insert("token", token.parse()?);
         }
         Ok((grpc, request))

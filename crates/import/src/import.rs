@@ -22,17 +22,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use synod_backup::restore::{FirstCopy, RestoreError};
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Refusal, Revision};
 use synod_console::println;
-use synod_operator::restore::{FirstCopy, RestoreError};
+use synod_gateway::api::etcdserverpb::RangeRequest;
+use synod_gateway::convert::{etcd_revision, parse_revision};
+use synod_gateway::discover_etcd_cluster_id;
 use synod_protocol::Cluster;
 use synod_protocol::command::AdminCommand;
 use tokio::time::{sleep, timeout};
 
-use crate::api::etcdserverpb::RangeRequest;
-use crate::convert::{etcd_revision, parse_revision};
 use crate::etcd_client::EtcdClient;
-use crate::membership::discover_etcd_cluster_id;
 use access::AccessCheck;
 use attachments::Attachments;
 use baseline::{Baseline, Start};

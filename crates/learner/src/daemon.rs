@@ -232,7 +232,7 @@ fn start_threads<S: Storage>(
 
     let retention = (setup.cluster.tuning.history_bytes, setup.cluster.settings.history_s);
     let memory_bytes = synod_daemon::memory_gauge(&setup.cluster.settings).usage().limit_bytes;
-    learner.admission.reply_budget().resize(synod_daemon::response_budget_bytes(memory_bytes));
+    learner.admission.reply_budget().resize(synod_console::memory::response_budget_bytes(memory_bytes));
 
     let history = HistoryThread::open(data_dir, learner, retention, memory_bytes).map_err(Failure::fatal)?;
     let divergence = DivergenceFile::open(data_dir, learner).map_err(Failure::fatal)?;

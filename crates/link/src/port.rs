@@ -4,8 +4,10 @@ use std::io::{self, ErrorKind};
 use std::net::Ipv6Addr;
 
 use rustix::io::Errno;
-use synod_link::{Listener, host};
 use tokio::net::TcpSocket;
+
+use crate::host;
+use crate::listener::Listener;
 
 /// The maximum number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 1_024;

@@ -3,6 +3,8 @@
 //! whether it has a cluster file or runs in etcd mode.
 
 mod formation;
+mod gateway_certificate;
+mod local_roles;
 mod program;
 mod twin;
 
@@ -11,23 +13,26 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, bail};
+pub(crate) use formation::{Founder, Founding, is_unattended};
 use futures::future::OptionFuture;
+pub(crate) use gateway_certificate::{judge_missing_hosts, refuse_usage};
+use local_roles::ProbedRoles;
+pub(crate) use program::is_own_ip;
+pub use program::{Stop, is_own_address, run_program, stop_request};
+use synod_admin::ScopedCluster;
 use synod_console::log;
 use synod_daemon::{Failure, READY, RolePort, RoleSet};
+use synod_gateway::local_roles::LocalRoles;
+use synod_gateway::member_list::Registry;
+use synod_gateway::settings::Settings;
+use synod_gateway::{Beside, ListenConfig, Server as Gateway, TokenConfig};
 pub use synod_learner::daemon::Engine;
+use synod_link::bind_tcp;
 use synod_link::host;
-use synod_operator::ScopedCluster;
 use synod_proposer::{Config, Proposer};
 use synod_protocol::NodeId;
 use synod_protocol::role::NothingToPersist;
 use tracing::info;
-
-use crate::gateway::{Beside, ClientPorts, Gateway};
-use crate::member_list::Registry;
-use crate::port::bind_tcp;
-pub(crate) use formation::{Founder, Founding, is_unattended};
-pub(crate) use program::is_own_ip;
-pub use program::{Stop, is_own_address, run_program, stop_request};
 pub(crate) use twin::{Calls, Claim, REPLY_TIMEOUT, Twin, listening_time};
 
 /// Opens a port at `address` for `roles`. `source` is the flag or file that specified the address,
@@ -64,7 +69,7 @@ pub async fn check_port(address: &str, flag: &str) -> Result<()> {
 
 /// Reports that the server is ready, in the log and to the service manager. A server with a gateway
 /// also reports that on standard output.
-pub(crate) fn announce(gateway: Option<&dyn Gateway>) {
+pub(crate) fn announce(gateway: Option<&Gateway>) {
     info!(version = %env!("CARGO_PKG_VERSION"), "{READY}");
     if !host::is_virtual() {
         gateway.inspect(|gateway| log::announce(gateway.invitation()));
@@ -77,7 +82,7 @@ pub(crate) struct Composition {
     own_cluster: ScopedCluster,
     roles: RoleSet,
     engine: Engine,
-    gateway: OnceLock<Box<dyn Gateway>>,
+    gateway: OnceLock<Gateway>,
 }
 
 impl Composition {
@@ -106,6 +111,11 @@ impl Composition {
         &self.roles
     }
 
+    /// The status of the roles, for the gateway and the member list.
+    pub(crate) fn local_roles(&self) -> Arc<dyn LocalRoles> {
+        Arc::new(ProbedRoles(self.roles.probes().clone()))
+    }
+
     /// Starts a role with its data in `directory`.
     pub(crate) fn start(&self, node: NodeId, directory: PathBuf) {
         let engine = self.engine;
@@ -127,17 +137,20 @@ impl Composition {
     /// `Gateway::serve`.
     pub(crate) async fn open_gateway(
         &self,
-        ports: &dyn ClientPorts,
+        ports: Vec<ListenConfig>,
+        settings: &Settings,
+        tokens: TokenConfig,
         registry: Option<Arc<Registry>>,
-    ) -> Result<&dyn Gateway> {
-        let beside =
-            Beside { cluster: self.own_cluster.clone(), probes: self.roles.probes().clone(), registry };
-        let gateway = ports.open(beside).await?;
-        Ok(&**self.gateway.get_or_init(|| gateway))
+    ) -> Result<&Gateway> {
+        let all = Vec::from_iter(ports.iter().map(|port| port.address.as_str())).join(", ");
+        let beside = Beside { roles: Some(self.local_roles()), registry, tokens };
+        let gateway = Gateway::bind_beside(&self.own_cluster, ports, settings.clone(), beside).await;
+        let gateway = gateway.with_context(|| format!("cannot listen for etcd clients on {all}"))?;
+        Ok(self.gateway.get_or_init(|| gateway))
     }
 
-    pub(crate) fn gateway(&self) -> Option<&dyn Gateway> {
-        self.gateway.get().map(|gateway| &**gateway)
+    pub(crate) fn gateway(&self) -> Option<&Gateway> {
+        self.gateway.get()
     }
 
     /// Shuts the server down. First drains the gateway, while the roles can still answer its

@@ -13,13 +13,12 @@ use tracing::{info, warn};
 
 use crate::composition::{Calls, Composition, Stop, is_unattended};
 use crate::from_file::{FileServer, HostRoles, RoleFinder, ServerPlan};
-use crate::gateway::ClientPorts;
 use crate::healing::Healer;
+use crate::like_etcd::client_ports::ClientPorts;
 use crate::like_etcd::decision::Intent;
 use crate::like_etcd::directory::DataDirectory;
 use crate::like_etcd::home::Stage;
-use crate::like_etcd::{Member, MemberConfig};
-pub use crate::machine::Removed;
+use crate::like_etcd::{Member, MemberConfig, startup_check};
 use crate::machine::{Action, End, Event, Machine, Reason, Task};
 use crate::wait::{QUORUM_WAIT, Waiting};
 
@@ -111,16 +110,15 @@ const RESTART_WITH_CARE: &str = "this member was waiting to rejoin its cluster. 
 /// Runs a member in etcd mode until `stop` completes.
 ///
 /// # Errors
-/// If the member can't start or continue, or has been [`Removed`].
-pub fn run_like_etcd(
-    config: MemberConfig,
-    ports: Box<dyn ClientPorts>,
-    mut stop: Stop,
-) -> BoxFuture<'static, Result<()>> {
+/// If the member can't start or continue, or has been removed.
+pub fn run_like_etcd(config: MemberConfig, mut stop: Stop) -> BoxFuture<'static, Result<()>> {
+    let check = startup_check::register(&config);
     Box::pin(async move {
+        // The check stays registered for as long as the member runs.
+        let _check = check;
         config.warn();
         let mut machine = Machine::new(Some(Intent::of(&config)));
-        let ended = run_member(&mut machine, &config, &*ports, &mut stop).await;
+        let ended = run_member(&mut machine, &config, &mut stop).await;
 
         // A restart would erase the member's memory of its cluster. So exit with the code for
         // unusable data, after which a service manager leaves the member down.
@@ -135,15 +133,11 @@ pub fn run_like_etcd(
 }
 
 /// Drives `machine`, and starts the roles again whenever it asks for that.
-async fn run_member(
-    machine: &mut Machine,
-    config: &MemberConfig,
-    ports: &dyn ClientPorts,
-    stop: &mut Stop,
-) -> Result<()> {
+async fn run_member(machine: &mut Machine, config: &MemberConfig, stop: &mut Stop) -> Result<()> {
+    let ports = ClientPorts::default();
     let mut directory = DataDirectory::lock(config)?;
     loop {
-        let member = Member::new(config, ports, &directory);
+        let member = Member::new(config, &ports, &directory);
         match drive(machine, Server::Flags(&member), stop).await {
             Ok(Some(End::Loaded)) => member.finish_load().await?,
             Ok(Some(End::Retry)) => member.finish(Ok(())).await?,

@@ -13,16 +13,19 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::{OptionFuture, join_all};
-use synod_link::{Affiliation, Scope};
-use synod_operator::ScopedCluster;
+use synod_admin::ScopedCluster;
+use synod_gateway::settings::Settings;
+use synod_gateway::{ListenConfig, Server as Gateway, TokenConfig};
+use synod_link::{Affiliation, MissingHosts, Scope};
+use synod_protocol::cluster::Protection;
 use synod_protocol::{ClientId, Cluster, NodeId};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::composition::{
-    Composition, Engine, Founder, Founding, REPLY_TIMEOUT, announce, listening_time, open_port,
+    Composition, Engine, Founder, Founding, REPLY_TIMEOUT, announce, judge_missing_hosts, listening_time,
+    open_port, refuse_usage,
 };
-use crate::gateway::{ClientPorts, Gateway};
 use crate::healing::Healer;
 use crate::like_etcd::Started;
 pub use check::{ServerFlags, check_roles, plaintext_address};
@@ -44,6 +47,7 @@ pub struct RolePlan {
 }
 
 /// The configuration of a server with a cluster file.
+#[derive(Debug)]
 pub struct ServerPlan {
     /// The cluster file.
     pub cluster: Cluster,
@@ -51,15 +55,33 @@ pub struct ServerPlan {
     pub roles: Vec<RolePlan>,
     /// The learner's storage engine.
     pub engine: Engine,
-    /// The gateway's ports, if the server runs a gateway.
-    pub clients: Option<Box<dyn ClientPorts>>,
-    /// Additional host names that an HTTP request for metrics may have in its `Host` header.
-    pub host_whitelist: Vec<String>,
+    /// The address on which the server's gateway listens, if the server has a gateway. With
+    /// `http://` in front, the gateway's clients connect without TLS, even if the cluster uses it.
+    pub gateway: Option<String>,
+    /// The gateway's settings.
+    pub gateway_settings: Settings,
     /// Whether the server forms the cluster if none exists yet (`--new-cluster`).
     pub is_new_cluster: bool,
 }
 
 impl ServerPlan {
+    /// Checks for `--check-config` that the gateway's certificate names the advertised hosts.
+    ///
+    /// # Errors
+    /// If it names none of them, or isn't meant for a server.
+    pub fn check_advertised_hosts(&self) -> Result<()> {
+        let Some(gateway) = &self.gateway else { return Ok(()) };
+        if !gateway.starts_with("http://") {
+            synod_link::gateway_usage_defect(&self.cluster).map_or(Ok(()), refuse_usage)?;
+        }
+
+        let mut urls = self.gateway_settings.advertise_client_urls.clone();
+        if urls.is_empty() && self.cluster.gateways.contains(gateway) {
+            urls.push(format!("https://{gateway}"));
+        }
+        MissingHosts::of_gateway(&self.cluster, &urls).map_or(Ok(()), judge_missing_hosts)
+    }
+
     /// Creates the `Healer`, which automatically replaces the acceptor's disk if that disk is empty
     /// or corrupt. Returns `None` in three cases: the setting `heal_after` is off, the server has
     /// no acceptor, or the server lacks the client certificate that a replacement needs.
@@ -77,6 +99,18 @@ impl ServerPlan {
         let address = self.cluster.address(role.node).unwrap_or(&role.listen);
         Some(Healer::new(id, role.directory.clone(), vec![address.into()]))
     }
+}
+
+/// The single client port of a server. It has the TLS settings of the cluster file, unless its
+/// address begins with `http://`.
+fn client_port(cluster: &Cluster, address: &str) -> ListenConfig {
+    let mut port = ListenConfig::new(cluster, address);
+    if let Some(address) = plaintext_address(address) {
+        port.address = address.into();
+        port.cluster.protection = Protection::Insecure;
+        port.cluster.gateway_tls = None;
+    }
+    port
 }
 
 /// The tasks of a server with a cluster file.
@@ -107,7 +141,8 @@ impl FileServer {
         let scope =
             if has_data { Scope::Own(Affiliation::of_server(cluster, None)) } else { Scope::AnyCluster };
         let own_cluster = ScopedCluster::new(cluster, scope);
-        let server = Composition::new(&own_cluster, ports, &plan.host_whitelist, plan.engine);
+        let server =
+            Composition::new(&own_cluster, ports, &plan.gateway_settings.host_whitelist, plan.engine);
         Ok(FileServer { healer: plan.healer(), plan, server })
     }
 
@@ -123,8 +158,9 @@ impl FileServer {
     pub(crate) async fn start(&self) -> Result<Started> {
         let FileServer { plan, server, healer } = self;
         plan.roles.iter().for_each(|role| server.start(role.node, role.directory.clone()));
-        if let Some(ports) = &plan.clients {
-            server.open_gateway(&**ports, None).await?;
+        if let Some(address) = &plan.gateway {
+            let ports = vec![client_port(server.own_cluster(), address)];
+            server.open_gateway(ports, &plan.gateway_settings, TokenConfig::default(), None).await?;
         }
 
         let mut needs_formation = plan.is_new_cluster;

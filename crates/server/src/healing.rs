@@ -21,8 +21,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Result;
+use synod_admin::membership::{Confirmation, Obstacle};
 use synod_link::host;
-use synod_operator::membership::{Confirmation, Obstacle};
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::transport::timeouts::JOIN_RETRY;
 use synod_protocol::{AcceptorId, DiskId};

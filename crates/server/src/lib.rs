@@ -1,6 +1,6 @@
-//! The life cycle of a server, which runs all roles of a host and its gateway in one process. This
-//! crate determines how the server starts, forms or joins a cluster, and tracks the other members.
-//! `synod-gateway` and `synod-server` use it.
+//! A server, which runs all roles of a host and its gateway in one process. This crate determines
+//! how the server starts, forms or joins a cluster, and tracks the other members. It builds the
+//! programs `synod-server` and `synod-gateway`.
 //!
 //! A server is configured either by a cluster file, or by etcd's flags ("etcd mode").
 //!
@@ -12,9 +12,7 @@
 //! | `like_etcd` | the tasks of a server in etcd mode |
 //! | `composition` | code for both modes: starting and stopping roles, and forming a cluster |
 //! | `healing` | the tasks with which a server replaces its own acceptor's disk |
-//! | `gateway` | the traits through which a server controls its gateway |
-//! | `member_list` | etcd's member list, which is replicated in the roster |
-//! | `port`, `syntax` | listening sockets; URLs and durations in etcd's syntax |
+//! | `etcd_program` | the `main` function of both programs in etcd mode |
 //!
 //! The crate uses these terms in addition to those of the manual's glossary:
 //!
@@ -28,13 +26,12 @@
 //! | load | Filling a new cluster from a snapshot, or from old data with `--force-new-cluster`. |
 
 pub mod composition;
-pub mod driver;
+mod driver;
+pub mod etcd_program;
 pub mod from_file;
-pub mod gateway;
 mod healing;
 pub mod like_etcd;
 mod machine;
-pub mod member_list;
-pub mod port;
-pub mod syntax;
 mod wait;
+
+pub use driver::{run_found_roles, run_from_file, run_like_etcd};

@@ -18,8 +18,9 @@
 //! - A *seed* is another member in `--initial-cluster`, which is asked about the running cluster.
 //! - A *load* fills a new cluster from a snapshot, or from old data with `--force-new-cluster`.
 
-pub mod certificates;
-pub mod check;
+mod certificates;
+mod check;
+pub(crate) mod client_ports;
 mod compaction;
 mod config;
 pub(crate) mod decision;
@@ -37,11 +38,13 @@ mod legacy;
 pub(crate) mod load;
 mod log_outputs;
 mod own_roles;
-pub mod plan;
+mod plan;
+mod ports;
 mod quota;
 mod request_size;
 mod roles;
 mod serving;
+pub(crate) mod startup_check;
 mod whereabouts;
 mod yaml;
 
@@ -51,16 +54,16 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::Result;
-use synod_operator::bootstrap::UnattendedFormation;
+use synod_admin::bootstrap::UnattendedFormation;
+use synod_gateway::member_list::{Known, Report};
+use synod_gateway::syntax::is_connectable;
 use synod_protocol::{AcceptorId, LearnerId};
 use tokio::sync::OnceCell;
 use tracing::warn;
 
 use crate::composition::{Founder, Founding, listening_time};
-use crate::gateway::ClientPorts;
-use crate::member_list::{Known, Report};
-use crate::syntax::is_connectable;
 use crate::wait::Wait;
+use client_ports::ClientPorts;
 pub use config::MemberConfig;
 use decision::{Chore, Content, Found, Loading};
 use directory::DataDirectory;
@@ -107,7 +110,7 @@ pub(crate) struct Started {
 /// The tasks of a member in etcd mode. A new `Member` is created whenever the roles start again.
 pub(crate) struct Member<'a> {
     config: &'a MemberConfig,
-    ports: &'a dyn ClientPorts,
+    ports: &'a ClientPorts,
     directory: &'a DataDirectory,
     /// The path of the new home that this run creates, if any.
     new_home: OnceLock<PathBuf>,
@@ -119,7 +122,7 @@ pub(crate) struct Member<'a> {
 impl<'a> Member<'a> {
     pub(crate) fn new(
         config: &'a MemberConfig,
-        ports: &'a dyn ClientPorts,
+        ports: &'a ClientPorts,
         directory: &'a DataDirectory,
     ) -> Self {
         let (new_home, seeds, source, roles) = Default::default();
@@ -178,14 +181,18 @@ impl<'a> Member<'a> {
     /// report `why` as the reason that the member isn't ready.
     async fn begin_home(&self, path: PathBuf, why: &'static str) -> Result<&Path> {
         let path = self.new_home.get_or_init(|| path);
-        self.ports.on_starting(path, why).await?;
+        self.ports.on_starting(self.config, path, why).await?;
         Ok(path)
     }
 
     async fn resume_home(&self, home: &Home) -> Result<()> {
         keep_etcd_out(&self.directory.member())?;
         self.ports
-            .on_starting(&home.path, "the member is loading its data or waiting for the other members")
+            .on_starting(
+                self.config,
+                &home.path,
+                "the member is loading its data or waiting for the other members",
+            )
             .await
     }
 

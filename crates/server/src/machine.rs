@@ -43,6 +43,8 @@ mod rejoin;
 use std::time::Duration;
 
 use synod_daemon::RoleStop;
+use synod_gateway::member_list::ACCEPTOR_TIMEOUT;
+use synod_gateway::member_list::{Entry, Known, Report};
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::Formation;
 use synod_protocol::{HaltCause, NodeId};
@@ -53,12 +55,11 @@ use crate::like_etcd::decision::{Decision, Found, Intent, Refusal, decide};
 use crate::like_etcd::home::Home;
 use crate::like_etcd::load::Source;
 use crate::like_etcd::{Origin, Started};
-use crate::member_list::{Entry, Known, Report};
-use crate::wait::{ACCEPTOR_TIMEOUT, QUORUM_WAIT, Wait};
+use crate::wait::{QUORUM_WAIT, Wait};
 use healing::{Healing, Step};
 pub(crate) use interface::{Action, End, Event, Task};
 pub(crate) use reason::Reason;
-pub use reason::Removed;
+pub(crate) use reason::Removed;
 use reason::{Loss, Others};
 use rejoin::Rejoin;
 

@@ -1,5 +1,5 @@
 //! `synod-server`: a host's acceptor, proposer, learner and gateway in one process. This file turns
-//! the program's flags into a `ServerPlan`, which `synod_gateway::composition` then runs.
+//! the program's flags into a `ServerPlan`, which the library then runs.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,15 +11,15 @@ use clap::{CommandFactory, Parser};
 use synod_console::cluster::{ClusterFileError, ClusterFlags};
 use synod_console::{local_cluster, log};
 use synod_daemon::{Failure, LogFormat};
-use synod_gateway::composition::{
-    self, Directories, Engine, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan, plaintext_address,
-    run_program, stop_request,
-};
-use synod_gateway::like_etcd;
 use synod_gateway::settings::Settings;
 use synod_journal::directory::{Readers, replace};
 use synod_protocol::cluster::{Override, Settings as FileSettings, tables};
 use synod_protocol::{ClientId, Cluster, NodeId};
+use synod_server::composition::{self, Engine, run_program, stop_request};
+use synod_server::from_file::{
+    Directories, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan, check_roles, plaintext_address,
+};
+use synod_server::{etcd_program, run_found_roles};
 use tracing::{info, warn};
 
 const PROGRAM: &str = "synod-server";
@@ -91,8 +91,8 @@ struct Flags {
 }
 
 fn main() -> ExitCode {
-    if let Some(arguments) = like_etcd::etcd_arguments(std::env::args()) {
-        return like_etcd::main(PROGRAM, &arguments);
+    if let Some(arguments) = etcd_program::etcd_arguments(std::env::args()) {
+        return etcd_program::main(PROGRAM, &arguments);
     }
 
     let mut flags = Flags::parse();
@@ -131,7 +131,7 @@ fn main() -> ExitCode {
         .register_check();
         let finder = flags.finder(&cluster).await;
         let stop = stop_request(flags.lifeline)?;
-        composition::serve_found_roles(finder, move |found| flags.plan(&cluster, found), stop).await
+        run_found_roles(finder, Box::new(move |found| flags.plan(&cluster, found)), stop).await
     })
 }
 
@@ -163,7 +163,7 @@ impl Flags {
             // Refuse too if the directory has subdirectories of roles, such as `a1`. They probably
             // belong to a cluster whose file the operator forgot to pass.
             let mut names = directory.read_dir()?.flatten().map(|entry| entry.file_name());
-            if names.any(|name| synod_operator::membership::parse_node(&name.to_string_lossy()).is_ok()) {
+            if names.any(|name| synod_admin::membership::parse_node(&name.to_string_lossy()).is_ok()) {
                 return Err(ClusterFileError::Unnamed.into());
             }
 
@@ -233,7 +233,7 @@ impl Flags {
     /// Checks the addresses, certificates and directories of the roles that were `found` for this
     /// host, and builds the server's plan.
     fn plan(&self, cluster: &Cluster, found: HostRoles) -> Result<ServerPlan> {
-        composition::check_roles(cluster, &found)?;
+        check_roles(cluster, &found)?;
         let HostRoles { roles, gateway } = found;
         for role in roles.iter().filter(|role| !matches!(role.node, NodeId::Proposer(_))) {
             synod_daemon::refuse_tmpfs(&role.directory, self.data_dir.as_ref().unwrap_or(&role.directory))?;

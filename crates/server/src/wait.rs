@@ -4,15 +4,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use synod_operator::membership::Obstacle;
+use synod_admin::membership::Obstacle;
 use synod_protocol::advice::{Deployment, ROUTINE_WAIT, Remedy};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-/// How long an acceptor may take to reply. It first finishes its current sync, which takes up to 2
-/// s on a slow disk. The same timeout applies to a handshake at a peer port, because the acceptor
-/// answers those.
-pub(crate) const ACCEPTOR_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a voting member that has lost its data waits for a quorum to answer, before it exits.
 /// It waits because the quorum may have a newer member list, in which this member was replaced.
 pub(crate) const QUORUM_WAIT: Duration = Duration::from_secs(10);

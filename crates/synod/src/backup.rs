@@ -2,7 +2,6 @@
 //! backup or an archive, for the `--backup` flag of `get`, `list` and `du`.
 
 pub(crate) mod archive;
-mod series;
 
 use std::fs::File;
 use std::io::{IsTerminal, Seek};
@@ -15,11 +14,12 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use jiff::SignedDuration;
 use serde_json::{Value, json};
+use synod_admin::history::slot_time;
+use synod_backup::archive::{ArchiveError, Moment, Replay, recover_to};
+use synod_backup::backup::{self, BackupInfo, Reader, Target, Verified};
+use synod_backup::restore::{self, Plan};
+use synod_backup::series::{self, Series};
 use synod_console::{Output, Shutdown, eprintln, println};
-use synod_operator::archive::{ArchiveError, Moment, Replay, recover_to};
-use synod_operator::backup::{self, BackupInfo, Reader, Target, Verified};
-use synod_operator::history::slot_time;
-use synod_operator::restore::{self, Plan};
 use synod_protocol::message::{KeyRange, KeyValue};
 use synod_protocol::{Revision, Slot};
 
@@ -27,7 +27,6 @@ use crate::exit::{Exit, Usage};
 use crate::input::recovery_target;
 use crate::invocation::Invocation;
 use crate::output::Format;
-use series::Series;
 
 /// The file name that means standard input or standard output.
 pub(crate) const STDIO: &str = "-";
@@ -133,7 +132,7 @@ impl Backup {
         } else if let Some(keep) = keep {
             let series = Series::open(&file)?;
             let made = make_file(invocation, Target::file(&series.unverified(), false)?, stale).await?;
-            file = series.finish(keep as usize)?;
+            file = series.finish(keep as usize, |line: &str| eprintln!("{line}"))?;
             made
         } else {
             make_file(invocation, Target::file(&file, force)?, stale).await?
@@ -318,7 +317,7 @@ impl Restore {
             without_leases: self.without_leases,
             bump: self.bump_revision,
             allows_incomplete: self.allow_incomplete,
-            ancestry: synod_recovery::read_ancestry(&self.file),
+            ancestry: synod_backup::recovery::read_ancestry(&self.file),
             ..Plan::default()
         };
         let ended = restore::load(&invocation.client(), file, plan, |line: &str| eprintln!("{line}")).await;
@@ -356,7 +355,7 @@ impl VerifyBackup {
             exit = Exit::Failed;
         }
 
-        let is_archive = backups.is_empty() || synod_operator::archive::is_archive(&self.file);
+        let is_archive = backups.is_empty() || synod_backup::archive::is_archive(&self.file);
         if is_archive && archive::verify(&self.file, self.output)? != Exit::Ok {
             exit = Exit::Failed;
         }

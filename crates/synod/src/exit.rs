@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use rustix::process::Signal;
+use synod_admin::rpc::RpcError;
+use synod_admin::text::EscapeError;
 use synod_client::{CallError, Failure, RecipeError};
 use synod_console::{eprintln, fail};
-use synod_operator::rpc::RpcError;
-use synod_operator::text::EscapeError;
 
 use crate::outage::Outage;
 

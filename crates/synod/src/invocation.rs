@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::bail;
+use synod_admin::ScopedCluster;
 use synod_client::{Client, Options};
-use synod_operator::ScopedCluster;
 use synod_protocol::Cluster;
 
 use crate::exit::Usage;

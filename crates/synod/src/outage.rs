@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use synod_admin::ScopedCluster;
 use synod_console::stopped_cluster::is_nothing_running;
-use synod_operator::ScopedCluster;
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{Cluster, NodeId};

@@ -8,9 +8,9 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::{Value, json};
+use synod_admin::text;
 use synod_client::KeyValue;
 use synod_console::{Output, println};
-use synod_operator::text;
 use synod_protocol::printable;
 
 /// The output format of a command.

@@ -11,14 +11,13 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, ChildStdin, ChildStdout};
-
 use support::fake::{Fake, prepared};
-use synod_operator::ScopedCluster;
-use synod_operator::bootstrap;
+use synod_admin::ScopedCluster;
+use synod_admin::bootstrap;
 use synod_protocol::AcceptorId;
 use synod_protocol::message::Formation;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, ChildStdin, ChildStdout};
 
 /// A fake cluster with its file, which is removed at the end.
 struct TestCluster {
@@ -278,20 +277,20 @@ fn the_operators_futures_are_send() {
     fn is_send(_: impl Send) {}
     let _ = |cluster: &synod_protocol::Cluster, edit, target, key| {
         is_send(bootstrap::form(cluster, Duration::ZERO, |_, _| {}));
-        is_send(synod_operator::membership::reconfigure(cluster, edit, Duration::ZERO, |_| {}));
-        is_send(synod_operator::overview(cluster));
-        is_send(synod_operator::status::status(cluster));
-        is_send(synod_operator::upgrade(cluster, Duration::ZERO, |_| {}));
-        is_send(synod_operator::divergence(cluster));
-        is_send(synod_operator::explain::last_minute(cluster, 1));
-        is_send(synod_operator::explain::slot_trace(
+        is_send(synod_admin::membership::reconfigure(cluster, edit, Duration::ZERO, |_| {}));
+        is_send(synod_admin::overview(cluster));
+        is_send(synod_admin::status::status(cluster));
+        is_send(synod_admin::upgrade(cluster, Duration::ZERO, |_| {}));
+        is_send(synod_admin::divergence(cluster));
+        is_send(synod_admin::explain::last_minute(cluster, 1));
+        is_send(synod_admin::explain::slot_trace(
             cluster,
             Default::default(),
-            synod_operator::explain::Stopwatch::start(),
+            synod_admin::explain::Stopwatch::start(),
             None,
         ));
-        is_send(synod_operator::backup::back_up(cluster, target, Default::default(), |_| {}));
-        is_send(synod_operator::history::key_history(cluster, key, Default::default(), |_, _| {}));
+        is_send(synod_backup::backup::back_up(cluster, target, Default::default(), |_| {}));
+        is_send(synod_admin::history::key_history(cluster, key, Default::default(), |_, _| {}));
     };
 }
 

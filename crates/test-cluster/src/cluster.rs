@@ -7,10 +7,10 @@ use std::os::fd::AsRawFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use synod_admin::bootstrap;
 use synod_client::{BlockingClient, Client, Options};
 use synod_console::file_limit;
 use synod_daemon::host;
-use synod_operator::bootstrap;
 use synod_protocol::cluster::tables;
 use synod_protocol::{Cluster, NodeId};
 

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use synod_admin::{bootstrap, certificates};
 use synod_client::{Client, Options};
 use synod_daemon::Setup;
 use synod_daemon::host::{self, Host};
-use synod_operator::{bootstrap, certificates};
 use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::{ClientId, Cluster, LearnerId, NodeId};
 use tokio::task::JoinHandle;

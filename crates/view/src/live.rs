@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use synod_operator::explain;
-use synod_operator::explain::SlotTrace;
-use synod_operator::monitor::{Dashboard, Monitor, PartitionSpan, Resources};
+use synod_admin::explain;
+use synod_admin::explain::SlotTrace;
+use synod_admin::monitor::{Dashboard, Monitor, PartitionSpan, Resources};
 use synod_protocol::{Cluster, NodeId, Slot};
 use synod_supervisor::supervision::Supervisor;
 

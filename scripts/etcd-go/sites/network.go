@@ -1,5 +1,5 @@
 // Package sites measures what faults cost the clients of a store that spans three sites. It emulates
-// the hosts, their network and their disks in this process, and needs Linux. crates/bench/README.md
+// the hosts, their network and their disks in this process, and needs Linux. tests/bench/README.md
 // describes the method.
 package sites
 

@@ -1,7 +1,7 @@
 //go:build etcd_client
 
 // Measures programs that take etcd's flags, in turns, with etcd's own client: speed [FLAGS] NAME=PROGRAM...
-// crates/bench/README.md describes the methods.
+// tests/bench/README.md describes the methods.
 package main
 
 import (

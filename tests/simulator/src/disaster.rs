@@ -5,9 +5,9 @@
 //! the learners' states, there may be a backup, an archive and the result of an earlier recovery,
 //! each of any earlier slot. Disasters have their own stream of choices.
 
+use synod_backup::recovery::{choose, choose_base, read_journal};
 use synod_engine::checkpoint_files;
 use synod_protocol::{NodeId, Slot};
-use synod_recovery::{choose, choose_base, read_journal};
 
 use crate::coverage::Happening;
 use crate::ledger::{SurvivingState, Survivor};

@@ -4,7 +4,7 @@ use std::io::{Read, Seek, Write};
 
 use bolero::check;
 use flate2::read::GzDecoder;
-use synod_operator::backup::{ReadError, Reader};
+use synod_backup::backup::{ReadError, Reader};
 
 use crate::{RANDOM_INPUTS, within};
 

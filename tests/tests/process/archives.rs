@@ -6,8 +6,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use synod_backup::archive::{self, Moment};
 use synod_client::{Failure, KeyRange};
-use synod_operator::archive::{self, Moment};
 use synod_protocol::{LearnerId, Revision};
 use synod_tests::{DEADLINE, Daemons, command};
 use tokio::process::{Child, Command};

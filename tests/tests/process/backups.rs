@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use synod_backup::backup::{Reader, Verified};
 use synod_client::{Client, Options};
-use synod_operator::backup::{Reader, Verified};
 use synod_protocol::command::Record;
 use synod_protocol::message::Consistency;
 use synod_protocol::{LearnerId, NodeId, Revision};

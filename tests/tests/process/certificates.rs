@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use synod_admin::certificates::{AUTHORITY_KEY, make, make_for_user, make_with_new_authority};
 use synod_client::{Client, Options, Protection};
 use synod_link::CA_FILE;
 use synod_link::inspect::{names_and_expiry, verify};
-use synod_operator::certificates::{AUTHORITY_KEY, make, make_for_user, make_with_new_authority};
 use synod_protocol::message::ToClient;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 use synod_tests::{DEADLINE, Daemons, command, connect};

@@ -205,7 +205,7 @@ async fn s7_each_role_keeps_the_version_alone_and_a_leftover_file_upgrades_nothi
         for node in roles {
             daemons.start(node);
             let shown = async |daemons: &Daemons| {
-                synod_operator::overview(&daemons.cluster).await.versions.cluster_version
+                synod_admin::overview(&daemons.cluster).await.versions.cluster_version
             };
             assert_eq!(daemons.wait_for("a version", shown).await.number(), version, "S7: {node}");
             daemons.kill(node);

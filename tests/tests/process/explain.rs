@@ -1,6 +1,6 @@
 //! The traces of processes: the path of one put, and who took over after a leader was killed.
 
-use synod_operator::ScopedCluster;
+use synod_admin::ScopedCluster;
 use synod_protocol::trace::events::{TraceEventKind, TraceReply, TraceRequest};
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{AcceptorId, LearnerId, NodeId};

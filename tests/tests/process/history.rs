@@ -62,7 +62,7 @@ async fn i22_older_revisions_and_their_times_outlive_stops_and_kills() {
             );
             assert!(changes(&client, 0, newest).await.unwrap() == before, "{engine}, round {round}");
             let (key, mut times) = ("k7".into(), Vec::new());
-            synod_operator::history::key_history(&daemons.cluster, &key, Revision(newest), |us, _| {
+            synod_admin::history::key_history(&daemons.cluster, &key, Revision(newest), |us, _| {
                 times.push(us)
             })
             .await

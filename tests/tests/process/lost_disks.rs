@@ -10,7 +10,7 @@ async fn may_lose(daemons: &Daemons, acceptors: usize, learners: usize, words: &
     let gauges =
         format!("{{kind=\"acceptor\"}} {acceptors}\nsynod_spare_disks{{kind=\"learner\"}} {learners}\n");
     let is_reported = async |daemons: &Daemons| {
-        let status = synod_operator::status::status(&daemons.cluster).await.to_string();
+        let status = synod_admin::status::status(&daemons.cluster).await.to_string();
         let (_, metrics) = get(daemons, ProposerId(1).into(), "/metrics").await;
         (status.contains(&format!("may lose   {words}\n")) && metrics.contains(&gauges)).then_some(())
     };

@@ -6,8 +6,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use synod_operator::ScopedCluster;
 
+use synod_admin::ScopedCluster;
 use synod_client::{Client, Options};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 use synod_supervisor::local_cluster::OwnedProcess;

@@ -7,9 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use synod_admin::ScopedCluster;
+use synod_admin::membership::Edit;
 use synod_client::KeyRange;
-use synod_operator::ScopedCluster;
-use synod_operator::membership::Edit;
 use synod_protocol::message::{AcceptorStatus, Status};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId, Revision};
 use synod_tests::{Daemons, command, says};
@@ -162,7 +162,7 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     synod(&daemons, "backup late.backup", 0).await;
     let archived = old.put("archived", "1").await.unwrap().value;
     let reaches = || {
-        synod_operator::archive::verify(&daemons.folder.join("archive"))
+        synod_backup::archive::verify(&daemons.folder.join("archive"))
             .ok()?
             .pop()
             .filter(|it| it.end.revision == archived)
@@ -307,7 +307,7 @@ async fn s12_one_lost_vote_is_noticed_after_all_have_restarted_and_an_empty_disk
     lose(&daemons, [A[0]]);
     start(&mut daemons, &[A[0].into()]).await;
     let edit = Edit { replace: vec![(A[0], None)], ..Edit::default() };
-    synod_operator::membership::reconfigure(&daemons.cluster, &edit, Duration::from_secs(1), |_| {})
+    synod_admin::membership::reconfigure(&daemons.cluster, &edit, Duration::from_secs(1), |_| {})
         .await
         .unwrap_err();
     says(&synod(&daemons, "status", 3).await, &["no quorum", "a1 hasn't joined", "not the one recorded"]);

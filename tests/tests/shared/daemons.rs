@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use synod_admin::membership::{self, Edit};
 use synod_client::{Client, Options};
-use synod_operator::membership::{self, Edit};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{Ballot, NodeId, ProposerId};
 use tokio::time::{Instant, sleep};

@@ -21,7 +21,7 @@ async fn an_observer_joins_by_one_command_and_catches_up() {
     put(&daemons, 3, 5).await;
     let client = put(&daemons, 4, 5).await;
     assert_eq!(client.get("key-3").await.unwrap().value.as_deref(), Some(&b"value-4"[..]));
-    let text = synod_operator::status::status(&daemons.cluster).await.to_string();
+    let text = synod_admin::status::status(&daemons.cluster).await.to_string();
     assert!(text.lines().any(|line| line.starts_with("l7") && line.contains("applied")), "{text}");
 }
 

@@ -1,8 +1,8 @@
 //! Members change while clients write and read without pause: all are replaced, and all
 //! move.
 
+use synod_admin::membership::{Edit, MemberAddress};
 use synod_client::{Client, Options};
-use synod_operator::membership::{Edit, MemberAddress};
 use synod_protocol::message::Status;
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 

@@ -37,33 +37,32 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proposer", &["protocol", "daemon"]),
     ("learner", &["protocol", "journal", "store", "engine", "daemon", "console"]),
     ("client", &["protocol", "link"]),
-    // The store defines the format of backups, for `synod backup` and `synod restore`.
-    ("operator", &["protocol", "journal", "link", "store", "client"]),
-    // Recovery reads the files of acceptors and learners with their own code.
-    ("recovery", &["protocol", "journal", "store", "engine", "acceptor", "client", "operator", "console"]),
-    ("synod", &["protocol", "link", "operator", "recovery", "client", "console"]),
+    // The store defines the format of a learner's snapshot.
+    ("admin", &["protocol", "link", "store", "client"]),
+    // A recovery reads the files of acceptors and learners with their own code.
+    ("backup", &["protocol", "journal", "link", "store", "engine", "acceptor", "client", "admin", "console"]),
+    ("synod", &["protocol", "link", "admin", "backup", "client", "console"]),
     // The three roles in the daemons' event loop, inside a user's test.
-    ("test-cluster", &["protocol", "console", "store", "acceptor", "proposer", "learner", "daemon", "client", "operator"]),
-    // These form clusters or ask processes how they are, as the `synod` command does.
-    ("supervisor", &["protocol", "journal", "client", "operator", "checker", "console"]),
-    // The supervisor's library starts the clusters that are measured. The gateway has etcd's API.
-    ("bench", &["protocol", "client", "operator", "supervisor", "console", "gateway"]),
-    ("gateway", &["protocol", "link", "client", "operator", "console", "daemon", "member"]),
-    // A server runs all roles.
+    ("test-cluster", &["protocol", "console", "store", "acceptor", "proposer", "learner", "daemon", "client", "admin"]),
+    // It forms clusters and asks processes how they are, as the `synod` command does.
+    ("supervisor", &["protocol", "journal", "client", "admin", "checker", "console"]),
+    ("gateway", &["protocol", "link", "client", "admin", "console"]),
+    // The gateway has etcd's messages, and an import begins like a restore.
+    ("import", &["protocol", "link", "client", "admin", "backup", "console", "gateway"]),
+    // A server runs all roles and a gateway.
     (
-        "member",
+        "server",
         &[
-            "protocol", "journal", "link", "client", "operator", "console", "daemon", "acceptor",
-            "proposer", "learner", "recovery",
+            "protocol", "journal", "link", "client", "admin", "console", "daemon", "acceptor",
+            "proposer", "learner", "backup", "gateway", "import",
         ],
     ),
-    ("server", &["protocol", "journal", "link", "console", "daemon", "operator", "gateway"]),
     // The roles, moved by hand; a running cluster; and one that it starts.
     (
         "view",
         &[
             "protocol", "store", "acceptor", "proposer", "learner", "process", "client",
-            "operator", "supervisor", "console",
+            "admin", "supervisor", "console",
         ],
     ),
 ];
@@ -154,6 +153,19 @@ fn crates_stand_only_on_what_the_arrows_allow() {
         ("crates/client/Cargo.toml", "[target.x.dependencies]\nsynod.workspace = true"),
     ];
     hold(manifests_follow_the_arrows, &bad, 4);
+}
+
+/// The crates that `name` links, directly or through others.
+fn below(name: &str) -> BTreeSet<&'static str> {
+    let used = ARROWS.iter().filter(|(known, _)| *known == name).flat_map(|(_, used)| *used);
+    used.flat_map(|used| below(used).into_iter().chain([*used])).collect()
+}
+
+#[test]
+fn the_gateway_links_no_role_journal_or_engine() {
+    let stateful = BTreeSet::from_iter(ROLES.into_iter().chain(["journal", "engine"]));
+    assert!(below("server").is_superset(&stateful));
+    assert_eq!(&below("gateway") & &stateful, BTreeSet::new());
 }
 
 /// A role doesn't use the daemon: only `main.rs` and its wiring do. And it never uses another role.
@@ -307,7 +319,7 @@ fn programs_print_through_the_console(files: &Files) -> Vec<String> {
 #[test]
 fn programs_print_only_what_may_stay_unread() {
     let bad = [
-        ("crates/bench/src/main.rs", "println!()"),
+        ("crates/view/src/main.rs", "println!()"),
         ("crates/synod/src/main.rs", "use synod_console::println; fn main() { println!() }"),
         ("crates/store/src/lib.rs", "// println!\n#[cfg(test)]\nmod tests { println!() }"),
         ("crates/store/src/memory/tests.rs", "eprint!()"),
@@ -320,21 +332,19 @@ fn programs_print_only_what_may_stay_unread() {
 fn servers_only_log(files: &Files) -> Vec<String> {
     const PRINTS: [&str; 7] = ["print", "println", "eprint", "eprintln", "dbg", "stdout", "stderr"];
     // The commands in a server's program, and the outputs of its log.
-    const COMMANDS: [&str; 4] = ["/src/bin/", "/src/commands/", "gateway/src/import", "/log_outputs.rs"];
+    const COMMANDS: [&str; 5] =
+        ["/bin/synod-floor.rs", "/bin/synod-rounds.rs", "/src/commands/", "import/src/", "/log_outputs.rs"];
     // An import's progress; `--version` and `--help`. Each count includes the macro's import.
     const COUNTED: [(&str, usize); 2] =
-        [("crates/gateway/src/main.rs", 2), ("crates/gateway/src/like_etcd.rs", 3)];
+        [("crates/server/src/bin/synod-gateway.rs", 2), ("crates/server/src/etcd_program.rs", 3)];
 
-    let mut linked = vec!["server"];
-    for (_, used) in
-        ARROWS.iter().filter(|(name, _)| ["server", "gateway", "member", "learner", "daemon"].contains(name))
-    {
-        linked.extend(used.iter().filter(|used| **used != "console"));
-    }
+    let mut linked = below("server");
+    linked.insert("server");
+    linked.remove("console");
 
     let mut complaints = Vec::new();
     for (path, text) in rust_files(files) {
-        let is_linked = crate_of(path).is_some_and(|name| linked.contains(&name)) && path.contains("/src/");
+        let is_linked = crate_of(path).is_some_and(|name| linked.contains(name)) && path.contains("/src/");
         let is_test = path.contains("/tests/") || path.ends_with("/tests.rs");
         if !is_linked || is_test || COMMANDS.iter().any(|part| path.contains(part)) {
             continue;
@@ -354,9 +364,12 @@ fn servers_only_log(files: &Files) -> Vec<String> {
 fn servers_say_everything_through_their_log() {
     let bad = [
         ("crates/gateway/src/origin.rs", "use synod_console::eprintln;"),
-        ("crates/gateway/src/main.rs", "use synod_console::eprintln; fn f() { eprintln!(); eprintln!() }"),
+        (
+            "crates/server/src/bin/synod-gateway.rs",
+            "use synod_console::eprintln; fn f() { eprintln!(); eprintln!() }",
+        ),
         ("crates/engine/src/lsm.rs", "writeln!(io::stderr())"),
-        ("crates/gateway/src/import/copy.rs", "println!()"),
+        ("crates/import/src/import/copy.rs", "println!()"),
         ("crates/synod/src/cli.rs", "println!()"),
         ("crates/link/src/tls.rs", "fn fingerprint() {} // println!"),
     ];

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use synod_admin::ScopedCluster;
+use synod_admin::membership::{self, Edit};
 use synod_client::{Client, KeyRange};
-use synod_operator::ScopedCluster;
-use synod_operator::membership::{self, Edit};
 use synod_protocol::random::Random;
 use synod_protocol::{HistoryExtent, LearnerId, Revision};
 use synod_tests::DEADLINE;

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use serde_json::json;
+use synod_admin::membership::Edit;
+use synod_backup::archive;
+use synod_backup::backup::{self, Reader, Target};
+use synod_backup::restore::{Plan, RestoreError, load};
 use synod_client::KeyRange;
 use synod_client::rights::RightsChange;
 use synod_link::{Listener, Socket, host};
-use synod_operator::archive;
-use synod_operator::backup::{self, Reader, Target};
-use synod_operator::membership::Edit;
-use synod_operator::restore::{Plan, RestoreError, load};
 use synod_protocol::{AcceptorId, LearnerId, ProposerId, Slot};
 use synod_tests::DEADLINE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, split};
@@ -168,7 +168,7 @@ fn i25_a_cluster_that_has_only_roles_is_recovered_from_its_running_processes() {
         sleep(Duration::from_secs(1)).await;
         [2, 3].into_iter().for_each(|id| daemons.kill(AcceptorId(id)));
         sleep(Duration::from_secs(3)).await;
-        let rescue = synod_recovery::examine(&daemons.cluster, &[], Default::default()).await;
+        let rescue = synod_backup::recovery::examine(&daemons.cluster, &[], Default::default()).await;
         let file = daemons.folder.join("rescue");
         rescue.expect("I25: the survivors aren't used").save(&file).unwrap();
         let mut reader = Reader::open(&file).unwrap();

@@ -70,7 +70,7 @@ fn flip_at(path: &Path, offset: usize) {
 }
 
 async fn scrub(daemons: &Daemons, id: LearnerId, expected: &[&str]) {
-    let result = synod_operator::scrub(&daemons.cluster, &[id.into()], |_| {}).await.unwrap();
+    let result = synod_admin::scrub(&daemons.cluster, &[id.into()], |_| {}).await.unwrap();
     says(&result.to_string(), expected);
 }
 

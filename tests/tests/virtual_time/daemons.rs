@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::SystemTime;
 
+use synod_admin::membership::MemberAddress;
+use synod_backup::backup::{self, Target};
 use synod_client::Protection;
-use synod_gateway::composition::Engine;
-use synod_operator::backup::{self, Target};
-use synod_operator::membership::MemberAddress;
 use synod_protocol::{ClientId, Cluster, LearnerId, NodeId};
+use synod_server::composition::Engine;
 use synod_test_cluster::{Builder, VirtualCluster};
 use synod_tests::{DEADLINE, status};
 use tokio::time::timeout;
@@ -80,7 +80,7 @@ impl Daemons {
     /// Makes certificates in the directory `keys`, and encrypts all connections.
     pub(crate) fn encrypt(&mut self) {
         let keys = self.folder.join("keys");
-        synod_operator::certificates::make(&self.cluster, &keys, SystemTime::now()).unwrap();
+        synod_admin::certificates::make(&self.cluster, &keys, SystemTime::now()).unwrap();
         self.cluster.protection = Protection::Tls(keys);
         self.rewrite(self.cluster.clone());
     }
@@ -97,7 +97,7 @@ impl Daemons {
     }
 
     pub(crate) async fn form(&self) {
-        synod_operator::bootstrap::form(&self.cluster, DEADLINE, |_, _| {}).await.unwrap();
+        synod_admin::bootstrap::form(&self.cluster, DEADLINE, |_, _| {}).await.unwrap();
     }
 
     /// Makes a backup, like `synod backup`.
@@ -111,8 +111,8 @@ impl Daemons {
     /// Restores a backup, like `synod restore --bump-revision 0`.
     pub(crate) async fn restore(&self, file: &Path) {
         let (client, file) = (self.client(), File::open(file).unwrap());
-        let plan = synod_operator::restore::Plan { bump: Some(0), ..Default::default() };
-        synod_operator::restore::load(&client, file, plan, |_: &str| {}).await.unwrap();
+        let plan = synod_backup::restore::Plan { bump: Some(0), ..Default::default() };
+        synod_backup::restore::load(&client, file, plan, |_: &str| {}).await.unwrap();
         client.close().await.unwrap();
     }
 

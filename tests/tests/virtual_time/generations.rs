@@ -16,15 +16,15 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use synod_admin::membership::{self, Edit, MemberAddress};
+use synod_backup::archive::{self, Moment};
+use synod_backup::backup::{self, Reader, Target};
+use synod_backup::recovery::{ExamineOptions, RecoveryError, Rescue, examine};
+use synod_backup::restore::{self, RestoreError, load};
 use synod_client::{Client, Options};
-use synod_operator::archive::{self, Moment};
-use synod_operator::backup::{self, Reader, Target};
-use synod_operator::membership::{self, Edit, MemberAddress};
-use synod_operator::restore::{self, RestoreError, load};
 use synod_protocol::message::KeyRange;
 use synod_protocol::rights::{Access, Actor, RightsChange};
 use synod_protocol::{AcceptorId, ClientId, ClusterVersion, LearnerId, NodeId, ProposerId};
-use synod_recovery::{ExamineOptions, RecoveryError, Rescue, examine};
 use synod_test_cluster::VirtualCluster;
 use tokio::time::{sleep, timeout};
 

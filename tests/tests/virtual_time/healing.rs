@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use synod_admin::status::{ClusterStatus, status};
 use synod_client::{Client, Options};
-use synod_operator::status::{ClusterStatus, status};
 use synod_protocol::{AcceptorId, LearnerId, ProposerId};
 
 use crate::{Daemons, for_seeds};

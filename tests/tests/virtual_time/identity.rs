@@ -30,7 +30,7 @@ fn s12_an_acceptor_with_an_empty_directory_does_not_vote_and_says_what_to_do() {
             })
             .await;
         // The cluster was formed with a1's old disk, and can't be formed again with the new one.
-        let refused = synod_operator::bootstrap::form(&daemons.cluster, DEADLINE, |_, _| {})
+        let refused = synod_admin::bootstrap::form(&daemons.cluster, DEADLINE, |_, _| {})
             .await
             .unwrap_err()
             .to_string();

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use synod_admin::membership;
 use synod_link::Scope;
 use synod_link::{Link, LinkError, host};
-use synod_operator::membership;
 use synod_protocol::membership::roster::RosterVersion;
 use synod_protocol::message::{
     Fetched, Message, ReconfigRequest, SnapshotChunk, Status, StreamMode, Subscribe, ToAcceptor, ToClient,
@@ -186,7 +186,7 @@ fn of_two_proposers_with_one_id_the_second_waits_and_both_say_so() {
             .await;
         let refusal = daemons
             .wait_for("the first to say that there is a second", async |daemons| {
-                let status = synod_operator::status::status(&daemons.cluster).await.to_string();
+                let status = synod_admin::status::status(&daemons.cluster).await.to_string();
                 let line = status.lines().find(|line| line.contains("says that it is p1 too"))?.to_string();
                 daemons.log(P1).contains("claims this process's id").then_some(line)
             })

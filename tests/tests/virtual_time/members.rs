@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use synod_admin::membership::{self, Edit};
 use synod_client::{Client, KeyRange, Options};
-use synod_operator::membership::{self, Edit};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 use synod_tests::DEADLINE;
 

@@ -18,8 +18,8 @@ use synod_client::txn::{Action, Txn};
 use synod_client::{
     CallError, Client, Consistency, Failure, KeyRange, KeyValue, LeaseId, Refusal, Revision, WatchEvent,
 };
-use synod_gateway::etcd_client::EtcdClient;
-use synod_gateway::import::{Import, ImportOptions, compare};
+use synod_import::etcd_client::EtcdClient;
+use synod_import::{Import, ImportOptions, compare};
 use synod_protocol::ClientId;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use synod_admin::ScopedCluster;
+use synod_admin::bootstrap::{self, FormError};
+use synod_admin::membership::{self, Edit};
+use synod_admin::{MoveError, UpgradeError, move_leader, upgrade};
 use synod_link::Received;
-use synod_operator::ScopedCluster;
-use synod_operator::bootstrap::{self, FormError};
-use synod_operator::membership::{self, Edit};
-use synod_operator::{MoveError, UpgradeError, move_leader, upgrade};
 use synod_protocol::command::AdminCommand;
 use synod_protocol::message::{FormStep, ToClient};
 use synod_protocol::{AcceptorId, ClusterVersion, Control, DiskId, LearnerId, NodeId, ProposerId};
@@ -140,7 +140,7 @@ fn s7_a_new_cluster_has_the_newest_version_though_a_learner_is_down() {
 fn status_calls_a_link_cut_only_if_dialing_does_not_mend_it() {
     for_seeds(async || {
         let findings = async |daemons: &Daemons| {
-            let slow = synod_operator::overview(&daemons.cluster).await.diagnosis.slow;
+            let slow = synod_admin::overview(&daemons.cluster).await.diagnosis.slow;
             Vec::from_iter(slow.into_iter().map(|finding| finding.text))
         };
 

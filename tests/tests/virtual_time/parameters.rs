@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use synod_gateway::composition::Engine;
+use synod_server::composition::Engine;
 
 use crate::seed;
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
+use synod_backup::archive::{self, ArchiveError, Moment};
+use synod_backup::backup::Reader;
 use synod_client::rights::RightsChange;
 use synod_client::{Client, KeyRange, Revision};
-use synod_operator::archive::{self, ArchiveError, Moment};
-use synod_operator::backup::Reader;
 use synod_store::history::{History, HistoryPosition};
 use synod_test_cluster::VirtualCluster;
 use tokio::time::sleep;

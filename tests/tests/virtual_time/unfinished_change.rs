@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use synod_operator::membership::{self, Edit};
+use synod_admin::membership::{self, Edit};
 use synod_protocol::{AcceptorId, ProposerId};
 use synod_tests::DEADLINE;
 use tokio::time::{sleep, timeout};
@@ -47,7 +47,7 @@ fn two_intact_disks_of_three_serve_if_the_third_died_before_the_vote() {
     for_seeds(async || {
         let daemons = interrupted_at("bringing the new members up to date").await;
         daemons.client().put("key", "after").await.expect("a vote began without a quorum");
-        let status = synod_operator::status::status(&daemons.cluster).await;
+        let status = synod_admin::status::status(&daemons.cluster).await;
         assert!(status.acceptors.quorum && status.next_roster.is_none(), "{status}");
     });
 }
@@ -56,7 +56,7 @@ fn two_intact_disks_of_three_serve_if_the_third_died_before_the_vote() {
 fn status_names_an_unfinished_change_and_both_ways_out_work() {
     for_seeds(async || {
         let mut daemons = interrupted_at("asking the acceptors to vote").await;
-        let status = synod_operator::status::status(&daemons.cluster).await;
+        let status = synod_admin::status::status(&daemons.cluster).await;
         assert!(
             !status.acceptors.quorum && status.next_roster == Some(2),
             "status counts a quorum: {status}"
@@ -66,12 +66,12 @@ fn status_names_an_unfinished_change_and_both_ways_out_work() {
         }
 
         let file = daemons.folder.join("rescue");
-        synod_recovery::examine(&daemons.cluster, &[], Default::default())
+        synod_backup::recovery::examine(&daemons.cluster, &[], Default::default())
             .await
             .unwrap()
             .save(&file)
             .unwrap();
-        assert_eq!(synod_operator::backup::verify(fs::File::open(file).unwrap()).unwrap().summary.keys, 1);
+        assert_eq!(synod_backup::backup::verify(fs::File::open(file).unwrap()).unwrap().summary.keys, 1);
 
         daemons.start(A2);
         daemons.client().with_deadline(DEADLINE).put("key", "after").await.unwrap();

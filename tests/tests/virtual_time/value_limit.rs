@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
+use synod_backup::archive::{self, Moment};
+use synod_backup::restore::{Plan, RestoreError, load};
 use synod_client::{Client, Failure, Refusal, Revision};
-use synod_operator::archive::{self, Moment};
-use synod_operator::restore::{Plan, RestoreError, load};
 use synod_protocol::{AcceptorId, MAX_VALUE_BYTES};
 use tokio::time::sleep;
 
@@ -143,7 +143,7 @@ fn i25_a_recovery_from_an_archive_keeps_a_raised_limit() {
         let with_votes = vec![directory.clone(), old.data_dir(AcceptorId(1))];
         for (survivors, key, bytes) in [(vec![directory], "after", 200), (with_votes, "voted", 300)] {
             let saved = old.folder.join(format!("{key}.backup"));
-            synod_recovery::examine(&old.cluster, &survivors, Default::default())
+            synod_backup::recovery::examine(&old.cluster, &survivors, Default::default())
                 .await
                 .unwrap()
                 .save(&saved)

@@ -27,7 +27,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection to a learner, and the replies that are due on it.
 #[derive(Debug)]
-pub(crate) struct Pipeline {
+pub struct Pipeline {
     connection: Connection,
     timeout: Duration,
     /// The number of requests that may be in flight.
@@ -56,7 +56,7 @@ impl Pipeline {
 
     /// The connection, for requests that aren't pipelined. Don't mix its use with
     /// [`Pipeline::request`].
-    pub(crate) fn connection(&mut self) -> &mut Connection {
+    pub fn connection(&mut self) -> &mut Connection {
         &mut self.connection
     }
 
@@ -75,7 +75,7 @@ impl Pipeline {
     ///
     /// `ahead` is the request for "the next chunk". If it is given, copies of it are sent to fill
     /// the pipeline.
-    pub(crate) async fn request(
+    pub async fn request(
         &mut self,
         request: &Message,
         mut ahead: Option<Message>,

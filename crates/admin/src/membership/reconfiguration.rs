@@ -103,7 +103,7 @@ pub(super) async fn reconfigure_and_move(
             report(&edit::difference(now, &target));
         }
 
-        let mut waiter = Waiter::new();
+        let mut waiter = Waiter::default();
         let explain = |LastHistory { holder, fetcher }| {
             let reason = format!("{fetcher} is still fetching the history of {holder}");
             waiter.explain(&reason, &mut report);
@@ -120,7 +120,7 @@ pub(super) async fn reconfigure_and_move(
 
 /// Changes the roster's metadata with `amend`, unless that changes nothing. The members stay the
 /// same, so no acceptor beyond a quorum is waited for.
-pub(crate) async fn amend_roster(
+pub async fn amend_roster(
     file: &Cluster,
     timeout: Duration,
     amend: impl Fn(&mut Roster),
@@ -310,7 +310,7 @@ pub(super) async fn drive_reconfiguration(
         next: &next,
         acceptors,
         timeout,
-        progress: Progress::new(),
+        progress: Progress::default(),
         checked_at: Instant::now(),
         report,
     };

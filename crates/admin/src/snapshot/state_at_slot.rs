@@ -25,7 +25,7 @@ use synod_protocol::rights::{EtcdPassword, Rights};
 use synod_protocol::{ClusterId, Control, LearnerId, LeaseId, Lineage, Revision, Slot, StallReport};
 use synod_store::{SnapshotError, SnapshotReader};
 
-use super::snapshot_transfer::{ChunkReply, SnapshotTransfer};
+use super::transfer::{ChunkReply, SnapshotTransfer};
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT, ignore_unrelated};
 use crate::scoped_cluster::ScopedCluster;
 

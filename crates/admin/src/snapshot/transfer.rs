@@ -13,7 +13,7 @@ use crate::rpc::RpcError;
 
 /// A transfer of a snapshot to this client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SnapshotTransfer {
+pub struct SnapshotTransfer {
     /// The minimum slot of an acceptable snapshot.
     least: Slot,
     /// The slot of the snapshot, once the first chunk has arrived.
@@ -24,7 +24,7 @@ pub(super) struct SnapshotTransfer {
 
 /// A learner's reply to the request for the next chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ChunkReply {
+pub enum ChunkReply {
     /// The expected chunk.
     Chunk(SnapshotChunk),
     /// The learner doesn't have the requested snapshot, or won't send it, for example because it
@@ -36,12 +36,12 @@ pub(super) enum ChunkReply {
 
 impl SnapshotTransfer {
     /// Begins the transfer of a snapshot at slot `least` or later.
-    pub(super) fn new(least: Slot) -> SnapshotTransfer {
+    pub fn new(least: Slot) -> SnapshotTransfer {
         SnapshotTransfer { least, slot: None, cursor: Bytes::new() }
     }
 
     /// The request to send.
-    pub(super) fn request(&self) -> SnapshotFetch {
+    pub fn request(&self) -> SnapshotFetch {
         SnapshotFetch { slot: self.slot, least: self.least, cursor: self.cursor.clone() }
     }
 
@@ -50,7 +50,7 @@ impl SnapshotTransfer {
     }
 
     /// Classifies a reply, and advances the cursor if it is the expected chunk.
-    pub(super) fn on_reply(&mut self, reply: ToClient) -> ChunkReply {
+    pub fn on_reply(&mut self, reply: ToClient) -> ChunkReply {
         match reply {
             ToClient::SnapshotChunk(chunk) if self.is_next(&chunk) && chunk.is_intact() => {
                 (self.slot, self.cursor) = (Some(chunk.slot), chunk.next.clone().unwrap_or_default());

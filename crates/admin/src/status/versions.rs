@@ -12,6 +12,7 @@ use synod_protocol::message::Status;
 use synod_protocol::{Cluster, ClusterVersion, NodeId, Roster, Slot, Stage, StallReport, VersionReport};
 
 use super::diagnosis::Diagnosis;
+use super::loading::how_to_finish;
 use super::problem::embedded;
 use super::verdict::verdict;
 use super::{
@@ -20,7 +21,6 @@ use super::{
 };
 use crate::gateway_cards::{Card, Gateways, known_gateways};
 use crate::membership;
-use crate::restore::how_to_finish;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
 

@@ -17,6 +17,8 @@
 
 use std::path::PathBuf;
 
+use synod_admin::history::HistoryUnavailable;
+use synod_admin::snapshot::{StateFetch, StateFetchError};
 use synod_client::{CallError, Consistency, Failure};
 use synod_protocol::message::HistoryReply;
 use synod_protocol::{Revision, Slot};
@@ -26,8 +28,6 @@ use super::files;
 use super::last_moment::{self, CompareError, Keys};
 use super::page_fetch::{PageFetch, page_of};
 use super::{ArchiveError, Archiver};
-use crate::backup::{StateFetch, StateFetchError};
-use crate::history::HistoryUnavailable;
 use crate::source::Source;
 
 /// The evidence that the cluster's history differs from the archive's.

@@ -15,6 +15,8 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use synod_admin::ScopedCluster;
+use synod_admin::history::{HistoryUnavailable, Replies};
 use synod_protocol::Slot;
 use synod_protocol::message::HistoryReply;
 use synod_protocol::metamorphic::Cap;
@@ -27,8 +29,6 @@ use super::keyless::KeylessFetcher;
 use super::page_fetch::{PageFetch, page_of};
 use super::{ArchiveError, Archiver, now_us};
 use crate::backup::sync_directory;
-use crate::history::{HistoryUnavailable, Replies};
-use crate::scoped_cluster::ScopedCluster;
 use crate::source::Source;
 
 /// The size in bytes at which a file is finished.

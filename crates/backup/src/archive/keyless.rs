@@ -17,14 +17,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use synod_admin::ScopedCluster;
+use synod_admin::rpc::{Connection, STATUS_TIMEOUT};
 use synod_link::Received;
 use synod_protocol::{ClusterId, Control, LearnerId, Slot};
 use synod_store::{BackupReader, BackupWriter, SnapshotReader};
 use tokio::time::Instant;
 
 use super::files::UNFINISHED;
-use crate::rpc::{Connection, STATUS_TIMEOUT};
-use crate::scoped_cluster::ScopedCluster;
 
 /// The shortest time between two snapshots.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -9,13 +9,14 @@ use std::fs::File;
 use std::path::Path;
 
 use bytes::Bytes;
+use synod_admin::snapshot::StateAtSlot;
 use synod_client::{CallError, Client, Failure, KeyRange};
 use synod_protocol::command::Record;
 use synod_store::history::{RecoveryTarget, Replay};
 
 use super::ArchiveError;
 use super::recovery::recover_to;
-use crate::backup::{ReadError, Reader, StateAtSlot};
+use crate::backup::{ReadError, Reader};
 
 /// Why the keys weren't compared.
 #[derive(Debug, thiserror::Error)]

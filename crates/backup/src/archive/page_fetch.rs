@@ -1,11 +1,10 @@
 //! The request with which the archiver fetches one page (a block of consecutive changes) from a
 //! learner's history.
 
+use synod_admin::chunk_fetcher::{ChunkRequest, Pipeline};
+use synod_admin::rpc::RpcError;
 use synod_protocol::message::{HistoryReply, HistoryRequest, Message, ToClient, ToLearner};
 use synod_store::history::{EntryOffset, Page, PageHeader};
-
-use crate::chunk_fetcher::{ChunkRequest, Pipeline};
-use crate::rpc::RpcError;
 
 /// The request for the next page.
 pub(super) struct PageFetch {

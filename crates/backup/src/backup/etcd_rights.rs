@@ -5,12 +5,12 @@ use std::io::{self, ErrorKind};
 
 use bytes::Bytes;
 use prost::Message;
+use synod_admin::text::escape;
 use synod_protocol::message::KeyRange;
 use synod_protocol::rights::{Access, Grants, ROOT, Rights, Secret, User};
 
 use super::bbolt::{Database, damaged};
 use crate::report::Level;
-use crate::text::escape;
 
 /// The bcrypt costs that gateways accept. At cost 14, checking a password takes about a second.
 const BCRYPT_COSTS: std::ops::RangeInclusive<u32> = 4..=14;

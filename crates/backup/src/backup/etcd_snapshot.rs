@@ -20,6 +20,8 @@ use std::os::unix::fs::FileExt;
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
+use synod_admin::snapshot::GatewayFacts;
+use synod_admin::text::escape;
 use synod_protocol::command::{KeyMetadata, Record};
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::{EtcdPassword, Rights};
@@ -27,9 +29,7 @@ use synod_protocol::{LeaseId, MAX_VALUE_BYTES, Revision, wire};
 
 use super::bbolt::{Database, damaged};
 use super::etcd_rights;
-use super::gateway_facts::GatewayFacts;
 use crate::report::Level;
-use crate::text::escape;
 
 /// The memory limit of the index, in bytes.
 const INDEX_BYTES: Cap<usize> = Cap::size(96 << 20, 200..=20_000);

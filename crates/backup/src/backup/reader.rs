@@ -10,6 +10,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
+use synod_admin::snapshot::GatewayFacts;
 use synod_protocol::command::Record;
 use synod_protocol::rights::{EtcdPassword, Rights};
 use synod_protocol::{ClusterId, LeaseId, Lineage, Slot, wire};
@@ -20,7 +21,6 @@ use synod_store::{
 
 use super::bbolt::{SIGNATURE_BYTES, is_bbolt};
 use super::etcd_snapshot::{EtcdSnapshot, EtcdState, Flaw};
-use super::gateway_facts::GatewayFacts;
 use crate::report::Level;
 
 /// Why a backup can't be used.

@@ -16,7 +16,7 @@ use synod_protocol::ClusterVersion;
 use synod_protocol::command::Record;
 use synod_store::{Cursor, SnapshotReader, StateMachine, Storage};
 
-use crate::votes::{AcceptorVotes, choose};
+use crate::recovery::votes::{AcceptorVotes, choose};
 
 /// The number of bytes of records that are compared at a time.
 const CHUNK_BYTES: u64 = 256 << 10;

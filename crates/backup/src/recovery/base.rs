@@ -8,7 +8,7 @@
 
 use synod_protocol::Slot;
 
-use crate::votes::{AcceptorVotes, choose};
+use crate::recovery::votes::{AcceptorVotes, choose};
 
 /// The properties of a surviving state that determine its rank as a base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,8 +7,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use synod_operator::restore::RestoreError;
 use synod_protocol::Slot;
+
+use crate::restore::RestoreError;
 
 /// The reason why a recovery failed. A failed recovery never modifies a survivor.
 #[derive(Debug, thiserror::Error)]

@@ -10,16 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use synod_operator::text::escape;
+use synod_admin::text::escape;
 use synod_protocol::command::{Command, Operation, Outcome, Reply, commands};
 use synod_protocol::txn::{Action, FlatTxn};
 use synod_protocol::{AcceptorId, Location, NodeId, PlacementEdits, Revision, Slot, Value, wire};
 
-use crate::conclusion::{Conclusion, Kind};
-use crate::error::RecoveryError;
-use crate::generations::{ForeignSurvivor, Generation};
-use crate::survivors::{LEFT_OUT, PassedOver, Survivors};
-use crate::votes::{Choice, known_positions};
+use crate::recovery::conclusion::{Conclusion, Kind};
+use crate::recovery::error::RecoveryError;
+use crate::recovery::generations::{ForeignSurvivor, Generation};
+use crate::recovery::survivors::{LEFT_OUT, PassedOver, Survivors};
+use crate::recovery::votes::{Choice, known_positions};
 
 /// The maximum number of commands in each of the report's lists, unless the full report is
 /// requested.

@@ -13,7 +13,7 @@ use synod_acceptor::{Head, Record};
 use synod_journal::{Disk, Error};
 use synod_protocol::{DiskPosition, Slot};
 
-use crate::votes::{AcceptorVotes, Vote};
+use crate::recovery::votes::{AcceptorVotes, Vote};
 
 /// Reads the votes for slots above `after` from the journal on `disk`. Returns `None` unless the
 /// readable part of the journal shows that its acceptor was a member of a formed cluster.

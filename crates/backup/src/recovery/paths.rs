@@ -13,17 +13,17 @@ use synod_engine::checkpoint_files::{self, CheckpointError};
 use synod_engine::conversion::{self, Contents};
 use synod_engine::lsm;
 use synod_journal::directory::read_only::ReadOnly;
-use synod_operator::archive::{exact_moment, salvage};
-use synod_operator::backup;
 use synod_protocol::{PlacementEdits, Slot};
 use synod_store::{StateMachine, Storage};
 
-use crate::error::RecoveryError;
-use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
-use crate::journal;
-use crate::report_file::{self, Facts, FactsError};
-use crate::survivors::{Candidate, Earlier, LEFT_OUT, Source, Survivors};
-use crate::votes::loaded_revision;
+use crate::archive::{exact_moment, salvage};
+use crate::backup;
+use crate::recovery::error::RecoveryError;
+use crate::recovery::generations::{ForeignSurvivor, Generation, PartialClusterId};
+use crate::recovery::journal;
+use crate::recovery::report_file::{self, Facts, FactsError};
+use crate::recovery::survivors::{Candidate, Earlier, LEFT_OUT, Source, Survivors};
+use crate::recovery::votes::loaded_revision;
 
 /// The marker files that a learner creates if its state may differ from that of the other learners
 /// (which safety rule S7 forbids). A directory with such a file isn't used.

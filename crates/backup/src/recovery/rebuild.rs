@@ -15,9 +15,6 @@ use std::io::{self, BufWriter, Seek};
 
 use synod_engine::{checkpoint_files, lsm};
 use synod_journal::directory::read_only::ReadOnly;
-use synod_operator::archive::KeylessState;
-use synod_operator::backup::{self, Reader, Target, Unpacked};
-use synod_operator::restore::RestoreError;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{BatchHeader, Call, Command, Operation, SessionId, commands};
 use synod_protocol::{ClusterVersion, Slot, Value, is_for_load};
@@ -27,15 +24,18 @@ use synod_store::{
     SnapshotOrigin, SnapshotSummary, StateMachine, Storage,
 };
 
-use crate::ancestry::{Ancestry, compare_keys, compare_states};
-use crate::base::choose_base;
-use crate::error::RecoveryError;
-use crate::findings::{self, Findings, Point};
-use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
-use crate::paths;
-use crate::rescue::Rescue;
-use crate::survivors::{Candidate, Earlier, Source, Survivors};
-use crate::votes::{AcceptorVotes, choose, has_quorum, newest_rosters};
+use crate::archive::KeylessState;
+use crate::backup::{self, Reader, Target, Unpacked};
+use crate::recovery::ancestry::{Ancestry, compare_keys, compare_states};
+use crate::recovery::base::choose_base;
+use crate::recovery::error::RecoveryError;
+use crate::recovery::findings::{self, Findings, Point};
+use crate::recovery::generations::{ForeignSurvivor, Generation, PartialClusterId};
+use crate::recovery::paths;
+use crate::recovery::rescue::Rescue;
+use crate::recovery::survivors::{Candidate, Earlier, Source, Survivors};
+use crate::recovery::votes::{AcceptorVotes, choose, has_quorum, newest_rosters};
+use crate::restore::RestoreError;
 
 /// The chunk size of the resulting backup, in bytes.
 const CHUNK_BYTES: u64 = 256 << 10;

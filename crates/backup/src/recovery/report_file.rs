@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use synod_protocol::{ClusterId, Predecessors};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::conclusion::Conclusion;
-use crate::findings::line;
+use crate::recovery::conclusion::Conclusion;
+use crate::recovery::findings::line;
 
 const MARKER: &str = " facts ";
 const FORMAT: u32 = 1;

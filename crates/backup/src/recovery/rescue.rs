@@ -7,17 +7,17 @@ use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use synod_admin::membership;
 use synod_client::Client;
-use synod_operator::membership;
-use synod_operator::restore::{self, Plan, Purpose};
 use synod_protocol::{Cluster, ClusterId, Predecessors, Revision, Slot};
 use tempfile::NamedTempFile;
 
-use crate::error::RecoveryError;
-use crate::findings::{self, Findings};
-use crate::generations::{ForeignSurvivor, Generation};
-use crate::report_file::{self, Facts};
-use crate::running;
+use crate::recovery::error::RecoveryError;
+use crate::recovery::findings::{self, Findings};
+use crate::recovery::generations::{ForeignSurvivor, Generation};
+use crate::recovery::report_file::{self, Facts};
+use crate::recovery::running;
+use crate::restore::{self, Plan, Purpose};
 
 /// The timeout for requesting the new cluster's id.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);

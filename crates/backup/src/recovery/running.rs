@@ -8,17 +8,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use synod_operator::rpc::{Connection, RpcError};
-use synod_operator::{ScopedCluster, membership};
+use synod_admin::rpc::{Connection, RpcError};
+use synod_admin::{ScopedCluster, membership};
 use synod_protocol::message::{AcceptorStatus, LearnerStatus, Status};
 use synod_protocol::{
     AcceptorId, Cluster, ClusterId, Freshness, LearnerId, NodeId, PlacementEdits, Revision, Slot, Stage,
 };
 
-use crate::error::RecoveryError;
-use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
-use crate::survivors::{Candidate, LEFT_OUT, Source, Survivors};
-use crate::votes::{AcceptorVotes, has_quorum, loaded_revision};
+use crate::recovery::error::RecoveryError;
+use crate::recovery::generations::{ForeignSurvivor, Generation, PartialClusterId};
+use crate::recovery::survivors::{Candidate, LEFT_OUT, Source, Survivors};
+use crate::recovery::votes::{AcceptorVotes, has_quorum, loaded_revision};
 
 /// Timeout for connecting, and then for each reply.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,20 +11,20 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use synod_engine::DiskStorage;
-use synod_operator::archive::KeylessState;
-use synod_operator::backup::Flaw;
 use synod_protocol::cluster::Limits;
 use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, PlacementEdits, Predecessors, Slot};
 use synod_store::history::Replay;
 use synod_store::{SnapshotOrigin, StateMachine};
 use tempfile::TempDir;
 
-use crate::base::Base;
-use crate::budget::Budget;
-use crate::conclusion::Conclusion;
-use crate::error::RecoveryError;
-use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
-use crate::votes::{AcceptorVotes, find_dispute};
+use crate::archive::KeylessState;
+use crate::backup::Flaw;
+use crate::recovery::base::Base;
+use crate::recovery::budget::Budget;
+use crate::recovery::conclusion::Conclusion;
+use crate::recovery::error::RecoveryError;
+use crate::recovery::generations::{ForeignSurvivor, Generation, PartialClusterId};
+use crate::recovery::votes::{AcceptorVotes, find_dispute};
 
 /// The report's explanation for a survivor that the operator has excluded.
 pub(crate) const LEFT_OUT: &str = "left out by --without";

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use synod_admin::ScopedCluster;
+use synod_admin::rpc::STATUS_TIMEOUT;
 use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::{Cluster, NodeId};
-
-use crate::rpc::STATUS_TIMEOUT;
-use crate::scoped_cluster::ScopedCluster;
 
 /// Returns a message that names the members of `file` that don't answer. Returns `None` if forming
 /// a new cluster from `file` wouldn't have to wait for them.

@@ -6,16 +6,16 @@
 
 use std::time::Duration;
 
+use synod_admin::ScopedCluster;
+use synod_admin::bootstrap::{Descent, STARTUP_TIMEOUT, form_for_load};
+use synod_admin::membership;
+use synod_admin::rpc::{Connection, STATUS_TIMEOUT};
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::{Cluster, ClusterId, Lineage, Roster, Slot};
 use tokio::time::sleep;
 
 use super::{RestoreError, absent};
-use crate::bootstrap::{Descent, STARTUP_TIMEOUT, form_for_load};
-use crate::membership;
 use crate::report::{Level, Report};
-use crate::rpc::{Connection, STATUS_TIMEOUT};
-use crate::scoped_cluster::ScopedCluster;
 use crate::source::DISCOVERY_TIMEOUT;
 
 /// Forms the cluster for a restore with this lineage, unless the cluster is already formed.

@@ -4,6 +4,7 @@
 use std::io;
 
 use bytes::Bytes;
+use synod_admin::text::{escape, excerpt};
 use synod_client::{CallError, Client};
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Operation, Record};
@@ -12,7 +13,6 @@ use synod_protocol::wire;
 use synod_store::{BackupError, MAX_LEASES, MAX_RIGHTS_BYTES};
 
 use super::RestoreError;
-use crate::text::{escape, excerpt};
 
 /// The maximum number of keys that are reported individually.
 const MAX_NAMED: usize = 20;

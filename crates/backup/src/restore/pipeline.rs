@@ -18,6 +18,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
+use synod_admin::ScopedCluster;
+use synod_admin::waiter::{STALL_TIMEOUT, Waiter};
 use synod_client::{CallError, Client, Failure};
 use synod_protocol::command::{Record, Refusal};
 use synod_protocol::message::Consistency;
@@ -27,9 +29,7 @@ use tokio::time::{Instant, timeout};
 
 use super::RestoreError;
 use crate::report::{Level, Report};
-use crate::scoped_cluster::ScopedCluster;
 use crate::source::Source;
-use crate::waiter::{STALL_TIMEOUT, Waiter};
 
 /// The maximum number of requests in flight.
 const MAX_IN_FLIGHT_CALLS: Cap<usize> = Cap::size(4_096, 2..=8);
@@ -233,7 +233,7 @@ impl<R: Report> Progress<R> {
         source.attach(client, Slot::FIRST).await;
 
         let client = client.clone();
-        let waiter = Waiter::new();
+        let waiter = Waiter::default();
         let reported_at = Instant::now();
         let window =
             Window { bytes: MIN_WINDOW_BYTES.min(MAX_IN_FLIGHT_BYTES.get()), min_latency: STALL_TIMEOUT };

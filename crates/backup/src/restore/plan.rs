@@ -3,13 +3,13 @@
 
 use std::fs::File;
 
+use synod_admin::bootstrap::Descent;
 use synod_protocol::{ClusterId, Lineage, Predecessors, Revision, Succession};
 use synod_store::SnapshotOrigin;
 use synod_store::history::Replay;
 
 use super::revisions;
 use crate::backup::Reader;
-use crate::bootstrap::Descent;
 
 /// Who loads a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -46,7 +46,7 @@ pub(super) struct ResponseBudget {
 impl ResponseBudget {
     /// Creates the budget for a process whose memory limit is `memory_bytes`.
     pub(super) fn new(memory_bytes: u64, quota_bytes: usize) -> ResponseBudget {
-        let total_bytes = synod_daemon::response_budget_bytes(memory_bytes);
+        let total_bytes = synod_console::memory::response_budget_bytes(memory_bytes);
         let total_bytes = usize::try_from(total_bytes).unwrap_or(usize::MAX / 2);
         ResponseBudget {
             max_share_bytes: max_share_bytes(total_bytes),

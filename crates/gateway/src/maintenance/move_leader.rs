@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use synod_operator::membership::current_cluster;
+use synod_admin::membership::current_cluster;
 use synod_protocol::{Cluster, ProposerId};
 use tokio::net::lookup_host;
 use tonic::Code;
@@ -19,7 +19,7 @@ use tonic::Code;
 use crate::api::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
 use crate::context::CallContext;
 use crate::error::EtcdError;
-use crate::settings::address;
+use crate::syntax::address;
 
 /// The timeout of a leadership transfer if the disks are fast.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,7 +48,7 @@ impl CallContext {
         let unavailable =
             |error: &dyn std::error::Error| EtcdError::Other(tonic::Status::unavailable(error.to_string()));
         let cluster = current_cluster(membership.cluster()).await;
-        let leader = synod_operator::current_leader(&cluster).await;
+        let leader = synod_admin::current_leader(&cluster).await;
 
         // Find the proposer in the target's server, or else the proposers on the target's host that
         // don't belong to another member.
@@ -69,12 +69,12 @@ impl CallContext {
         }
         if let Some(to) = candidates.into_iter().find(|proposer| Some(*proposer) != leader) {
             let timeout = TIMEOUT + QUORUM_REPLIES * membership.poller().disk_delay();
-            synod_operator::move_leader(&cluster, Some(to), timeout)
+            synod_admin::move_leader(&cluster, Some(to), timeout)
                 .await
                 .map_err(|error| unavailable(&error))?;
         }
 
-        let recorded = synod_operator::edit_placement(&cluster, |edits| edits.set_leading_gateway(id)).await;
+        let recorded = synod_admin::edit_placement(&cluster, |edits| edits.set_leading_gateway(id)).await;
         recorded.map_err(|error| unavailable(&error))?;
         membership.poller().refresh().await;
         Ok(MoveLeaderResponse::default())

@@ -52,7 +52,7 @@ pub struct Entry {
 
 impl Entry {
     /// The member's acceptor, proposer and learner, with their addresses.
-    pub(crate) fn roles(&self) -> [(NodeId, String); 3] {
+    pub fn roles(&self) -> [(NodeId, String); 3] {
         let shared = || std::array::from_fn(|_| self.peer_urls.first().map_or("", |url| address(url)).into());
         let [acceptor, proposer, learner] = self.separate.clone().unwrap_or_else(shared);
         let number = self.number;
@@ -63,7 +63,8 @@ impl Entry {
         ]
     }
 
-    pub(crate) fn for_advice(&self) -> EtcdMember<'_> {
+    /// The facts about this member that the advice in an error message needs.
+    pub fn for_advice(&self) -> EtcdMember<'_> {
         EtcdMember { id: self.id, name: &self.name, peer_urls: &self.peer_urls }
     }
 
@@ -75,7 +76,7 @@ impl Entry {
 
     /// Updates this entry from `card`, which is the description that the member's gateway gives of
     /// itself. Copies the name and the client URLs, and also the ID unless that is final.
-    pub(crate) fn publish(&mut self, card: &Entry) {
+    pub fn publish(&mut self, card: &Entry) {
         if !self.has_id() {
             self.id = card.id;
         }
@@ -165,7 +166,7 @@ pub fn checked_urls(urls: &[String]) -> Result<Vec<String>, ChangeError> {
 
 impl MemberList {
     /// The member that has this role.
-    pub(crate) fn with_role(&self, role: NodeId) -> Option<&Entry> {
+    pub fn with_role(&self, role: NodeId) -> Option<&Entry> {
         match role {
             NodeId::Acceptor(AcceptorId(number))
             | NodeId::Proposer(ProposerId(number))
@@ -175,7 +176,7 @@ impl MemberList {
     }
 
     /// The list of a new cluster, whose members all vote.
-    pub(crate) fn of_founders(cluster_id: u64, members: Vec<Entry>) -> MemberList {
+    pub fn of_founders(cluster_id: u64, members: Vec<Entry>) -> MemberList {
         let numbered =
             members.into_iter().zip(1..).map(|(it, number)| Entry { number, is_admitted: true, ..it });
         let members = Vec::from_iter(numbered);
@@ -188,7 +189,7 @@ impl MemberList {
     }
 
     /// The list as JSON, which is the form in which a roster stores it.
-    pub(crate) fn annotation(&self) -> String {
+    pub fn annotation(&self) -> String {
         serde_json::to_string(self).expect("it has only numbers and texts")
     }
 
@@ -197,16 +198,18 @@ impl MemberList {
         self.members.iter().find(|member| member.id == id)
     }
 
-    pub(crate) fn by_number(&self, number: u16) -> Option<&Entry> {
+    /// The member whose roles have this number.
+    pub fn by_number(&self, number: u16) -> Option<&Entry> {
         self.members.iter().find(|member| member.number == number)
     }
 
-    pub(crate) fn by_number_mut(&mut self, number: u16) -> Option<&mut Entry> {
+    /// The member whose roles have this number, for a change.
+    pub fn by_number_mut(&mut self, number: u16) -> Option<&mut Entry> {
         self.members.iter_mut().find(|member| member.number == number)
     }
 
     /// The members that have a peer URL with the same host and port as one of `urls`.
-    pub(crate) fn at(&self, urls: &[String]) -> impl Iterator<Item = &Entry> {
+    pub fn at(&self, urls: &[String]) -> impl Iterator<Item = &Entry> {
         let plain = |url: &String| address(url).to_lowercase().replacen("localhost:", "127.0.0.1:", 1);
         let wanted = Vec::from_iter(urls.iter().map(plain));
         self.members
@@ -214,19 +217,20 @@ impl MemberList {
             .filter(move |member| member.peer_urls.iter().any(|url| wanted.contains(&plain(url))))
     }
 
-    pub(crate) fn voters(&self) -> impl Iterator<Item = &Entry> {
+    /// The members whose roles are in the roster.
+    pub fn voters(&self) -> impl Iterator<Item = &Entry> {
         self.members.iter().filter(|member| member.is_admitted)
     }
 
     /// The storage quota that all voters' flags specify, if they agree.
-    pub(crate) fn agreed_quota(&self) -> Option<u64> {
+    pub fn agreed_quota(&self) -> Option<u64> {
         let first = self.voters().next()?.quota_bytes?;
         self.voters().all(|member| member.quota_bytes == Some(first)).then_some(first)
     }
 
     /// Whether the list has no voter other than the member with this number. That member itself
     /// needn't be a voter.
-    pub(crate) fn is_sole_voter(&self, number: u16) -> bool {
+    pub fn is_sole_voter(&self, number: u16) -> bool {
         self.voters().all(|member| member.number == number)
     }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
+use synod_admin::membership::{LastHistory, wait_for_backfill};
 use synod_client::{CallError, Client, Options};
 use synod_link::host;
-use synod_operator::membership::{LastHistory, wait_for_backfill};
 use synod_protocol::cluster::{Protection, is_loopback};
 use synod_protocol::message::{FormStep, Formation, ReconfigReply, ReconfigRequest, Status};
 use synod_protocol::quorum::QuorumSystem;
@@ -21,8 +21,7 @@ use synod_protocol::{AcceptorId, ClusterVersion, DiskId, LearnerId, NodeId, Rost
 use tokio::time::{Instant, sleep, timeout};
 
 use super::list::{Change, ChangeError, Entry, MemberList, precondition};
-use super::registry::{REPLY_TIMEOUT, Registry, is_quorum, pause_since};
-use crate::wait::ACCEPTOR_TIMEOUT;
+use super::registry::{ACCEPTOR_TIMEOUT, REPLY_TIMEOUT, Registry, is_quorum, pause_since};
 
 /// The timeout of a request to the cluster. etcd's timeout is also 7 seconds.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
@@ -31,7 +30,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 const MAX_LAG_SLOTS: u64 = 1_000;
 /// How long the leader may fail to reach a new acceptor before the change fails. Other changes are
 /// blocked during this time.
-pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a removal waits while another member is still copying history from the member that is
 /// to be removed. The removal then fails. This is less than the 5 seconds after which etcdctl gives
 /// up.

@@ -11,16 +11,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
+use synod_admin::ScopedCluster;
 use synod_client::Client;
-use synod_daemon::Probes;
 use synod_link::{LinkError, facts_at, host, with_timeout};
-use synod_operator::ScopedCluster;
 use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
@@ -29,8 +28,12 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::list::{Entry, MemberList};
-use crate::wait::ACCEPTOR_TIMEOUT;
+use crate::local_roles::LocalRoles;
 
+/// How long an acceptor may take to reply. It first finishes its current sync, which takes up to 2
+/// s on a slow disk. The same timeout applies to a handshake at a peer port, because the acceptor
+/// answers those.
+pub const ACCEPTOR_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a proposer or a learner may take to reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long to wait for a member's direct reply before asking other members to relay the query. The
@@ -46,32 +49,34 @@ pub(super) fn pause_since(began: Instant) -> Duration {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
     /// The cluster's ID, or `None` until the cluster is formed.
-    pub(crate) cluster: Option<ClusterId>,
+    pub cluster: Option<ClusterId>,
     /// The number of the newest roster that was seen.
     pub roster: u64,
     /// Whether `list` comes from a roster. Rosters contain the list only from cluster version 4 on.
     /// Before that, each member keeps its own local list.
     pub is_replicated: bool,
-    pub(crate) list: MemberList,
+    /// The member list.
+    pub list: MemberList,
 }
 
 impl Known {
     /// Whether the cluster can replace the disk of `member` without that member's vote. The member
     /// must be a voter, and the other voters must form a majority.
-    pub(crate) fn can_replace_disk_of(&self, member: &Entry) -> bool {
+    pub fn can_replace_disk_of(&self, member: &Entry) -> bool {
         self.is_replicated && member.is_admitted && self.list.voters().count() > 2
     }
 }
 
 /// The newest member list that other members have reported.
 #[derive(Debug, Default)]
-pub(crate) struct Report {
-    pub(crate) known: Known,
+pub struct Report {
+    /// The member list that was reported.
+    pub known: Known,
     /// Whether a quorum has confirmed the list.
-    pub(crate) has_quorum: bool,
+    pub has_quorum: bool,
     /// Whether another process already runs as the member that asked for this report. That is the
     /// case if an acceptor of this cluster answers at the member's URL.
-    pub(crate) is_running_elsewhere: bool,
+    pub is_running_elsewhere: bool,
 }
 
 /// One member's view of the list. All threads share it.
@@ -96,14 +101,15 @@ pub struct Registry {
     /// See `Registry::unlisted_urls`.
     unlisted_urls: watch::Sender<Vec<String>>,
     /// Access to this member's roles, if they are running.
-    probes: Option<Probes>,
+    roles: Option<Arc<dyn LocalRoles>>,
     /// A semaphore without permits, used as a latch. It is closed once this member has set the
     /// cluster's storage quota from its flags, or has found that unnecessary.
     quota_applied: Semaphore,
 }
 
 impl Registry {
-    pub(crate) fn new(file: ScopedCluster, number: u16, known: Known, max_learners: usize) -> Registry {
+    /// Creates the registry of the member with this `number`, which starts from the `known` list.
+    pub fn new(file: ScopedCluster, number: u16, known: Known, max_learners: usize) -> Registry {
         let addresses = Mutex::new(file.nodes().map(|(node, address)| (node, address.into())).collect());
         let (requests, served, settled) = Default::default();
         Registry {
@@ -116,13 +122,14 @@ impl Registry {
             served,
             settled,
             unlisted_urls: watch::Sender::default(),
-            probes: None,
+            roles: None,
             quota_applied: Semaphore::new(0),
         }
     }
 
-    pub(crate) fn with_probes(self, probes: Probes) -> Registry {
-        Registry { probes: Some(probes), ..self }
+    /// Adds the member's own roles, which know the delay of slow disks.
+    pub fn with_roles(self, roles: Arc<dyn LocalRoles>) -> Registry {
+        Registry { roles: Some(roles), ..self }
     }
 
     /// Whether this member has applied the storage quota in its flags, or found that unnecessary.
@@ -136,7 +143,8 @@ impl Registry {
         let _ = self.quota_applied.acquire().await;
     }
 
-    pub(crate) fn mark_quota_applied(&self) {
+    /// Ends the waits in [`Registry::wait_for_quota`].
+    pub fn mark_quota_applied(&self) {
         self.quota_applied.close();
     }
 
@@ -145,10 +153,9 @@ impl Registry {
     /// This member's proposer and learner both measure that time, and either may fail to report it.
     /// A joining member has no proposer, and a learner may be blocked on its own disk. So both are
     /// asked.
-    pub(crate) async fn disk_delay(&self) -> Duration {
+    pub async fn disk_delay(&self) -> Duration {
         let ask = |node: NodeId| async move {
-            let report = timeout(HEAD_START, self.probes.as_ref()?.report_of(node)).await.ok()??;
-            Some(report.disk_delay)
+            timeout(HEAD_START, self.roles.as_ref()?.disk_delay(node)).await.ok()?
         };
         let (one, other) =
             join(ask(ProposerId(self.number).into()), ask(LearnerId(self.number).into())).await;
@@ -158,12 +165,7 @@ impl Registry {
     /// Runs `work` with a timeout, and returns `None` if it expires. `replies` is the number of
     /// sequential round trips to a quorum that `work` needs. The timeout is `limit`, plus `replies`
     /// times `disk_delay`.
-    pub(crate) async fn within<T>(
-        &self,
-        limit: Duration,
-        replies: u32,
-        work: impl Future<Output = T>,
-    ) -> Option<T> {
+    pub async fn within<T>(&self, limit: Duration, replies: u32, work: impl Future<Output = T>) -> Option<T> {
         // Read the disk delay only after `limit` has passed. An idle cluster doesn't know that its
         // disks are slow until `work` has made it use them.
         let expiry = async {
@@ -181,7 +183,8 @@ impl Registry {
         self.max_learners
     }
 
-    pub(crate) fn file(&self) -> &ScopedCluster {
+    /// The member's cluster file.
+    pub fn file(&self) -> &ScopedCluster {
         &self.file
     }
 
@@ -189,7 +192,8 @@ impl Registry {
         self.number
     }
 
-    pub(crate) fn known(&self) -> Known {
+    /// The newest member list that this member knows, with its origin.
+    pub fn known(&self) -> Known {
         self.known.borrow().clone()
     }
 
@@ -214,7 +218,8 @@ impl Registry {
         self.unlisted_urls.borrow().clone()
     }
 
-    pub(crate) fn set_unlisted_urls(&self, urls: &[String]) {
+    /// Sets the result of [`Registry::unlisted_urls`].
+    pub fn set_unlisted_urls(&self, urls: &[String]) {
         self.unlisted_urls.send_replace(urls.into());
     }
 
@@ -243,7 +248,7 @@ impl Registry {
     /// Adopts the reported roster if it is newer than the known one. Returns whether the report is
     /// valid, even if it isn't newer. A valid report has a roster and a cluster ID. If this member
     /// already belongs to a cluster, the ID must be that cluster's.
-    pub(crate) fn adopt(&self, reported: &Members) -> bool {
+    pub fn adopt(&self, reported: &Members) -> bool {
         let roster = &reported.rosters.now;
         let own = self.known.borrow().cluster;
         if !roster.is_known() || reported.cluster.is_none() || own.is_some() && own != reported.cluster {
@@ -302,7 +307,7 @@ impl Registry {
 
     /// Asks `node` at `address` for its rosters, and adopts them if they are newer. Returns `None`
     /// if no process of this cluster answers.
-    pub(crate) async fn ask(&self, node: NodeId, address: &str) -> Option<Rosters> {
+    pub async fn ask(&self, node: NodeId, address: &str) -> Option<Rosters> {
         let cluster = self.file.with_node(node, address);
         let from = ClientId(host::random()).into();
         let reported = synod_link::fetch_members(&cluster, from, node, ACCEPTOR_TIMEOUT).await.ok()?;
@@ -316,7 +321,7 @@ impl Registry {
     /// Makes a handshake with `member` at its listed address, and appends the request `trailer` to
     /// it. Returns the facts that the member reveals to any process, such as the digest of its key.
     /// Returns `None` if the member runs an earlier release, which sends no such facts.
-    pub(crate) async fn call(
+    pub async fn call(
         &self,
         member: &Entry,
         trailer: Trailer,
@@ -349,7 +354,7 @@ impl Registry {
     /// Updates the list from this member's own roles. A member that doesn't vote isn't notified of
     /// changes, so it then also asks the other members. The order matters: all other members in the
     /// old list may have left, and this member's roles may know their replacements.
-    pub(crate) async fn refresh(&self) {
+    pub async fn refresh(&self) {
         if !self.ask_own_roles().await {
             // If no quorum answers, the member keeps the newest list that it has seen.
             let _ = timeout(ACCEPTOR_TIMEOUT, self.settled()).await;
@@ -357,7 +362,7 @@ impl Registry {
     }
 
     /// Updates the list from this member's own roles. Returns whether its acceptor votes.
-    pub(crate) async fn ask_own_roles(&self) -> bool {
+    pub async fn ask_own_roles(&self) -> bool {
         let [acceptor, learner] = [AcceptorId(self.number).into(), LearnerId(self.number).into()];
         let address = |node| self.file.address(node).or(self.file.address(learner)).unwrap_or_default();
 
@@ -370,7 +375,7 @@ impl Registry {
     }
 
     /// Whether any proposer reports that it is the leader.
-    pub(crate) async fn has_leader(&self) -> bool {
+    pub async fn has_leader(&self) -> bool {
         let leads = |(node, address): (NodeId, String)| async move {
             let status = self.file.with_node(node, &address).status(node, REPLY_TIMEOUT).await;
             matches!(status, Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading)
@@ -407,7 +412,7 @@ impl Registry {
     /// Waits until the newest roster is settled, and returns it. This queries the acceptors
     /// repeatedly, until a quorum of that roster's acceptors reports the roster. Each acceptor is
     /// queried both directly and through other members.
-    pub(crate) async fn settled(&self) -> Rosters {
+    pub async fn settled(&self) -> Rosters {
         let began = Instant::now();
         let ask = |(node, address): (NodeId, String), is_relayed: bool, pause: Option<Duration>| async move {
             if let Some(pause) = pause {

@@ -3,11 +3,11 @@
 //! stored, so an alarm ends when its cause ends.
 
 use futures::future::OptionFuture;
-use synod_daemon::Probes;
 use synod_protocol::TroubleKind;
 
 use super::Membership;
 use crate::api::etcdserverpb::AlarmType;
+use crate::local_roles::LocalHealth;
 
 #[derive(Debug, Default)]
 pub(crate) struct Condition {
@@ -21,21 +21,25 @@ impl Condition {
     /// Queries the roles of this gateway's server, and adds the alarms from the last poll of the
     /// learners.
     pub(crate) async fn of(membership: &Membership) -> Condition {
-        let own = OptionFuture::from(membership.probes().map(Probes::condition)).await;
-        Condition::with(membership, &own.unwrap_or_default())
+        let own = OptionFuture::from(membership.local_roles().map(|roles| roles.health())).await;
+        Condition::with(membership, own.unwrap_or_default())
     }
 
     /// Returns only the alarms from the last poll of the learners, without querying the server's
     /// roles.
     pub(crate) fn of_cluster(membership: &Membership) -> Condition {
-        Condition::with(membership, &synod_daemon::Condition::default())
+        Condition::with(membership, LocalHealth::default())
     }
 
-    fn with(membership: &Membership, own: &synod_daemon::Condition) -> Condition {
-        let kinds = [(TroubleKind::NoSpace, AlarmType::Nospace), (TroubleKind::Corrupt, AlarmType::Corrupt)];
-        let raised =
-            kinds.into_iter().filter(|(kind, _)| own.has(*kind) || membership.poller().has_trouble(*kind));
-        Condition { defects: own.defects(), alarms: raised.map(|(_, alarm)| alarm).collect() }
+    fn with(membership: &Membership, own: LocalHealth) -> Condition {
+        let mut alarms = Vec::new();
+        if own.is_out_of_space || membership.poller().has_trouble(TroubleKind::NoSpace) {
+            alarms.push(AlarmType::Nospace);
+        }
+        if own.is_corrupt || membership.poller().has_trouble(TroubleKind::Corrupt) {
+            alarms.push(AlarmType::Corrupt);
+        }
+        Condition { defects: own.defects, alarms }
     }
 
     pub(crate) fn is_corrupt(&self) -> bool {

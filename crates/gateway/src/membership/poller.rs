@@ -24,12 +24,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use synod_admin::membership::gateway_address;
+use synod_admin::rpc::{Connection, RpcError};
+use synod_admin::{PollHandler, ScopedCluster, StatusPoller};
 use synod_client::txn::Txn;
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Options};
 use synod_link::host;
-use synod_operator::membership::gateway_address;
-use synod_operator::rpc::{Connection, RpcError};
-use synod_operator::{PollHandler, ScopedCluster, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{
     Ballot, Cluster, ClusterId, Freshness, Lineage, NodeId, PlacementEdits, ProposerId, Revision, Stage,

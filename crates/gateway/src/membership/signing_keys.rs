@@ -47,7 +47,7 @@ pub(crate) struct KeyRing(Mutex<BTreeSet<SigningKey>>);
 
 /// Derives the lasting key from `secret`. Its creation time is zero, so it sorts before all
 /// generated keys.
-pub(crate) fn lasting_key(secret: &[u8]) -> SigningKey {
+pub fn lasting_key(secret: &[u8]) -> SigningKey {
     let mut key: SigningKey =
         Sha256::new().chain_update("synod tokens").chain_update(secret).finalize().into();
     key[..8].fill(0);

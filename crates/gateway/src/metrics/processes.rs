@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join;
+use synod_admin::ScopedCluster;
+use synod_admin::rpc::{Connection, RpcError};
 use synod_console::MetricsPage;
-use synod_operator::ScopedCluster;
-use synod_operator::rpc::{Connection, RpcError};
 use synod_protocol::message::Status;
 use synod_protocol::trace::histogram::DurationHistogram;
 use synod_protocol::{NodeId, Revision};

@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hyper::Request;
+use synod_admin::ScopedCluster;
 use synod_client::rights::Actor;
 use synod_client::{Client, Crowd, Options};
 use synod_link::ClientIdentity;
-use synod_operator::ScopedCluster;
 use synod_protocol::metamorphic::Cap;
 
 use crate::authentication::Logins;

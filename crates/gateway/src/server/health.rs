@@ -59,7 +59,7 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
         }
         "/health" if has_param("serializable=true") => ALARMS.into(),
         "/health" => ALARMS.into_iter().chain([VOTE, CHECKS[0]]).collect(),
-        "/readyz" => CHECKS.into_iter().chain(ctx.membership.probes().map(|_| ROLES)).collect(),
+        "/readyz" => CHECKS.into_iter().chain(ctx.membership.local_roles().map(|_| ROLES)).collect(),
         "/livez" | "/livez/serializable_read" => vec![CHECKS[1]],
         path => {
             vec![path.strip_prefix("/readyz/").filter(|check| CHECKS.contains(check) || *check == ROLES)?]
@@ -122,7 +122,7 @@ async fn failure(ctx: &CallContext, condition: &Condition, check: &str) -> Optio
             .err()
             .map(|error| ctx.with_refusal(error.into()).message().into()),
         "non_learner" => ctx.membership.is_learner().then(|| "not supported for learner".into()),
-        ROLES => ctx.membership.probes()?.readiness().await.err(),
+        ROLES => ctx.membership.local_roles()?.readiness().await.err(),
         _ => known_failure(condition, check),
     }
 }

@@ -59,7 +59,7 @@ const RESET_DURATION: Duration = Duration::from_secs(10);
 /// `held_bytes`. A client that reaches this maximum silently queues its further RPCs, whereas a
 /// client that reaches the quota gets an error. The error is preferable, so the maximum is normally
 /// twice the number of RPCs that fit into the quota.
-pub(crate) fn max_calls(held_bytes: u64) -> u32 {
+pub fn max_calls(held_bytes: u64) -> u32 {
     (held_bytes / SMALL_MESSAGE_BYTES as u64 * 2).clamp(1 << 10, 1 << 20) as u32
 }
 

@@ -23,7 +23,7 @@ use synod_console::host_check;
 
 use crate::server::authority::BLANK;
 use crate::server::rules::PortRules;
-use crate::settings::{address, host};
+use crate::syntax::{address, host};
 
 /// The request's origin, if `--cors` allows it.
 #[inline]

@@ -8,12 +8,12 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 use synod_console::file_limit;
+use synod_link::bind_tcp;
 use synod_link::{Listener, MemorySocket};
-use synod_member::port::bind_tcp;
 use tokio::net::UnixListener;
 
 use crate::server::rules::ListenConfig;
-use crate::settings::socket_path;
+use crate::syntax::socket_path;
 
 /// A listening socket.
 #[derive(Debug)]

@@ -6,17 +6,19 @@ use synod_protocol::Cluster;
 
 /// How long a connection may be idle. By default, an HTTP/2 connection is pinged at this interval,
 /// and the client has the same time again to answer.
-pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Selects the requests in which a client's certificate identifies the user. The user name is the
 /// common name in the certificate's subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SubjectCounts {
+pub enum SubjectCounts {
+    /// In all requests.
     Always,
     /// Only in gRPC requests that don't come from a JSON proxy, as in etcd with
     /// `--client-cert-auth`. `Connection::identity_in` has a special case for certificates without
     /// a common name.
     InGrpc,
+    /// In no request.
     Never,
 }
 
@@ -31,7 +33,8 @@ pub struct ListenConfig {
     pub cluster: Cluster,
     /// Whether the port serves only health checks and metrics.
     pub only_health: bool,
-    pub(crate) rules: PortRules,
+    /// The rules for the port's connections.
+    pub rules: PortRules,
 }
 
 impl ListenConfig {
@@ -48,22 +51,27 @@ impl ListenConfig {
 
 /// The rules for a port's connections. The default applies to a gateway with a cluster file.
 #[derive(Clone, Debug)]
-pub(crate) struct PortRules {
-    pub(crate) subject_counts: SubjectCounts,
-    pub(crate) serves_grpc: bool,
-    pub(crate) serves_json: bool,
+pub struct PortRules {
+    /// When a certificate identifies the user.
+    pub subject_counts: SubjectCounts,
+    /// Whether the port serves gRPC.
+    pub serves_grpc: bool,
+    /// Whether the port serves the JSON API.
+    pub serves_json: bool,
     /// The only host names that a request may have in `Host`. An empty list, or the entry `*`,
     /// allows all names. gRPC requests over HTTP/2 are exempt.
-    pub(crate) only_hosts: Vec<String>,
+    pub only_hosts: Vec<String>,
     /// The CORS origins whose web pages may send requests. `*` allows all origins.
-    pub(crate) origins: Vec<String>,
+    pub origins: Vec<String>,
     /// The interval of HTTP/2 keepalive pings. If this or `ping_timeout` is zero, no pings are
     /// sent.
-    pub(crate) ping_interval: Duration,
-    pub(crate) ping_timeout: Duration,
-    pub(crate) max_streams: u32,
+    pub ping_interval: Duration,
+    /// How long a client may take to answer a ping.
+    pub ping_timeout: Duration,
+    /// The maximum number of concurrent streams on one connection.
+    pub max_streams: u32,
     /// The file mode of a Unix socket. If it is `None`, the process's umask determines the mode.
-    pub(crate) socket_mode: Option<u32>,
+    pub socket_mode: Option<u32>,
 }
 
 impl Default for PortRules {

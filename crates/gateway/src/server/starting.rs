@@ -30,12 +30,12 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The tasks that listen for health checks during startup. Dropping this value closes their ports.
 #[derive(Debug, Default)]
-pub(crate) struct StartingProbes(JoinSet<()>);
+pub struct StartingProbes(JoinSet<()>);
 
 impl StartingProbes {
     /// Starts answering health checks on the port in `plan`, in addition to any earlier ports.
     /// Failing checks report `why` as their reason.
-    pub(crate) async fn listen(&mut self, plan: ListenConfig, why: &'static str) -> io::Result<()> {
+    pub async fn listen(&mut self, plan: ListenConfig, why: &'static str) -> io::Result<()> {
         let mut port = Port::bind(&plan).await?;
         let config = Arc::new(plan);
         self.0.spawn(host::inherit(async move {
@@ -52,7 +52,7 @@ impl StartingProbes {
     }
 
     /// Closes all ports, and waits until they can be bound again.
-    pub(crate) async fn close(&mut self) {
+    pub async fn close(&mut self) {
         self.0.shutdown().await;
     }
 }

@@ -8,8 +8,8 @@
 use std::num::NonZeroUsize;
 use std::{env, thread};
 
+use synod_console::GATEWAY_THREADS_VARIABLE;
 use synod_console::file_limit;
-use synod_daemon::GATEWAY_THREADS_VARIABLE;
 use synod_link::host;
 use tracing::warn;
 

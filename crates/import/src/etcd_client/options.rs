@@ -10,12 +10,11 @@ use futures::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use synod_client::rights::Secret;
+use synod_gateway::HostExecutor;
+use synod_gateway::syntax::{address, host};
 use synod_link::Socket;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
-
-use crate::settings::{address, host};
-use crate::util::HostExecutor;
 
 /// The connect timeout, and the interval of HTTP/2 keepalive pings.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,16 +6,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Refusal};
 use synod_console::println;
+use synod_gateway::api::etcdserverpb::{
+    AuthUserListRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
+};
+use synod_gateway::convert::etcd_revision;
 use synod_link::{CA_FILE, GATEWAY};
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{OpenPort, Protection};
 use tonic::Code;
 
 use super::{destination, source};
-use crate::api::etcdserverpb::{
-    AuthUserListRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
-};
-use crate::convert::etcd_revision;
 use crate::etcd_client::EtcdClient;
 
 /// How long to wait for a cluster that may not be formed yet.

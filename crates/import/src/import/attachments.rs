@@ -10,10 +10,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use synod_client::LeaseId;
 use synod_client::txn::Action;
-
-use crate::api::etcdserverpb::event::EventType;
-use crate::api::etcdserverpb::{Event, KeyValue};
-use crate::convert::parse_lease_id;
+use synod_gateway::api::etcdserverpb::event::EventType;
+use synod_gateway::api::etcdserverpb::{Event, KeyValue};
+use synod_gateway::convert::parse_lease_id;
 
 #[derive(Debug, Default)]
 pub(super) struct Attachments {

@@ -11,9 +11,9 @@ use std::collections::{BTreeSet, HashMap};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use synod_admin::text::{escape, excerpt};
 use synod_client::txn::Action;
 use synod_client::{Client, Consistency, KeyRange, KeyValue, LeaseId, Revision};
-use synod_operator::text::{escape, excerpt};
 use synod_protocol::wire;
 
 pub(super) const ADVICE: &str = "hint: if no client has moved to Synod yet, or their writes can be discarded, run the import again \

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use synod_admin::text::{escape, excerpt};
 use synod_client::{Client, Consistency, KeyRange, LeaseId, List};
 use synod_console::println;
-use synod_operator::text::{escape, excerpt};
+use synod_gateway::api::etcdserverpb::KeyValue;
+use synod_gateway::convert::{etcd_revision, key_value, parse_lease_id};
 use synod_protocol::Cluster;
 use tokio::time::{Instant, sleep};
 
@@ -17,8 +19,6 @@ use super::attachments::Attachments;
 use super::destination;
 use super::leases::for_each;
 use super::source::{self, Pages, range_of};
-use crate::api::etcdserverpb::KeyValue;
-use crate::convert::{etcd_revision, key_value, parse_lease_id};
 use crate::etcd_client::EtcdClient;
 
 /// How long the comparison waits for a running import that lags behind etcd. For the keys, the wait

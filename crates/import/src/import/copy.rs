@@ -10,10 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use bytes::Bytes;
+use synod_backup::restore::FirstCopy;
 use synod_client::txn::{Action, Txn};
 use synod_client::{Client, Consistency, KeyRange, KeyValue, LeaseId, Revision};
 use synod_console::{eprintln, println};
-use synod_operator::restore::FirstCopy;
+use synod_gateway::api::etcdserverpb::RangeRequest;
+use synod_gateway::convert::{parse_lease_id, parse_revision, stored_key_value};
 use synod_protocol::Lineage;
 use synod_protocol::command::{AdminCommand, FollowStep};
 
@@ -24,8 +26,6 @@ use super::destination::load_id;
 use super::follower::{ACTION_BYTES, BATCH_BYTES, SPARE_BYTES, put};
 use super::leases::{ENDED_TTL, LeaseCopies, for_each};
 use super::source::{self, Life, Page, Pages};
-use crate::api::etcdserverpb::RangeRequest;
-use crate::convert::{parse_lease_id, parse_revision, stored_key_value};
 use crate::etcd_client::EtcdClient;
 
 /// `Overwrite` reports its progress after this many keys.

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use synod_admin::ScopedCluster;
 use synod_client::txn::Txn;
 use synod_client::{Client, Options};
 use synod_console::println;
-use synod_operator::ScopedCluster;
 use synod_protocol::{Cluster, LearnerId, Lineage, wire};
 use tokio::time::sleep;
 

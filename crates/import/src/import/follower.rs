@@ -18,11 +18,14 @@ use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
+use synod_admin::text::{escape, excerpt};
 use synod_client::txn::{Action, Txn};
 use synod_client::{
     CallError, Client, Consistency, Failure, KeyRange, LeaseId, Limits, Refusal, Revision, Slot,
 };
-use synod_operator::text::{escape, excerpt};
+use synod_gateway::api::etcdserverpb::event::EventType;
+use synod_gateway::api::etcdserverpb::{Event, KeyValue, RangeRequest};
+use synod_gateway::convert::{etcd_revision, parse_lease_id};
 use synod_protocol::command::{AdminCommand, FollowStep, check_lengths};
 use synod_protocol::metamorphic::Cap;
 
@@ -30,9 +33,6 @@ use super::attachments::Attachments;
 use super::baseline::{ADVICE, Baseline};
 use super::destination::wait_for_synod;
 use super::leases::{Fate, LeaseCopies, for_each};
-use crate::api::etcdserverpb::event::EventType;
-use crate::api::etcdserverpb::{Event, KeyValue, RangeRequest};
-use crate::convert::{etcd_revision, parse_lease_id};
 use crate::etcd_client::EtcdClient;
 
 /// An upper bound for the encoded size of one change, excluding its keys and its value.

@@ -9,6 +9,8 @@ use anyhow::{Result, ensure};
 use futures::FutureExt;
 use synod_client::KeyRange;
 use synod_console::println;
+use synod_gateway::api::etcdserverpb::{Event, RangeRequest, WatchCreateRequest, WatchResponse};
+use synod_gateway::convert::to_i64;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
@@ -16,8 +18,6 @@ use super::access::AccessCheck;
 use super::follower::{Follower, revision_of};
 use super::leases::LeaseCopies;
 use super::source;
-use crate::api::etcdserverpb::{Event, RangeRequest, WatchCreateRequest, WatchResponse};
-use crate::convert::to_i64;
 use crate::etcd_client::{EtcdClient, etcd_key_range};
 
 /// How often the loop cleans up the leases that have ended, and checks whether the import should

@@ -8,15 +8,15 @@ use anyhow::Result;
 use bytes::Bytes;
 use futures::stream;
 use synod_client::{KeyRange, LeaseId};
+use synod_gateway::api::etcdserverpb::{
+    KeyValue, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
+};
+use synod_gateway::convert::{etcd_lease_id, parse_lease_id, to_i64};
 use synod_protocol::metamorphic::Cap;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::api::etcdserverpb::{
-    KeyValue, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
-};
-use crate::convert::{etcd_lease_id, parse_lease_id, to_i64};
 use crate::etcd_client::EtcdClient;
 
 /// Maximum number of keys in a page. Pages grow up to this limit if their keys and values are

@@ -20,16 +20,16 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
+use synod_admin::text::{escape, excerpt};
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, LeaseId, Revision};
-use synod_operator::text::{escape, excerpt};
+use synod_gateway::api::etcdserverpb::event::EventType;
+use synod_gateway::api::etcdserverpb::{KeyValue, WatchCreateRequest};
+use synod_gateway::convert::{etcd_revision, parse_lease_id, parse_revision};
 use tokio::time::timeout;
 
 use super::baseline::{ADVICE, Baseline, content, fingerprint};
 use super::leases::for_each;
 use super::source::{self, Page, Pages};
-use crate::api::etcdserverpb::event::EventType;
-use crate::api::etcdserverpb::{KeyValue, WatchCreateRequest};
-use crate::convert::{etcd_revision, parse_lease_id, parse_revision};
 use crate::etcd_client::{EtcdClient, etcd_key_range};
 
 /// If a watch is silent for this long, it is assumed to have delivered all of etcd's history.

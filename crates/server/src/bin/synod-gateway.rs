@@ -6,14 +6,15 @@ use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use synod_console::cluster::{ClusterFlags, check_listen};
 use synod_console::{Shutdown, eprintln, log};
-use synod_gateway::composition::{is_own_address, run_program};
-use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
-use synod_gateway::import::{Import, ImportOptions, compare};
 use synod_gateway::settings::Settings;
-use synod_gateway::{ListenConfig, Server, like_etcd};
+use synod_gateway::{ListenConfig, Server};
+use synod_import::etcd_client::{ConnectOptions, EtcdClient};
+use synod_import::{Import, ImportOptions, compare};
 use synod_link::check_gateway_credentials;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
+use synod_server::composition::{is_own_address, run_program};
+use synod_server::etcd_program;
 
 /// Where clients connect if the cluster file names no gateway.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:2379";
@@ -84,8 +85,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    if let Some(arguments) = like_etcd::etcd_arguments(std::env::args()) {
-        return like_etcd::main("synod-gateway", &arguments);
+    if let Some(arguments) = etcd_program::etcd_arguments(std::env::args()) {
+        return etcd_program::main("synod-gateway", &arguments);
     }
     let flags = Flags::parse();
     match flags.command {

@@ -10,17 +10,17 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use synod_admin::ScopedCluster;
+use synod_admin::bootstrap::{FormError, UnattendedFormation};
+use synod_admin::rpc::RpcError;
 use synod_client::{Client, Options};
-use synod_operator::ScopedCluster;
-use synod_operator::bootstrap::{FormError, UnattendedFormation};
-use synod_operator::rpc::RpcError;
+use synod_gateway::member_list::{MemberList, Report};
 use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::message::{FormStep, Formation, Status};
 use synod_protocol::{AcceptorId, Cluster, Profile, Roster, Slot, wire};
 use tracing::{info, warn};
 
 use super::twin::REPLY_TIMEOUT;
-use crate::member_list::{MemberList, Report};
 use crate::wait::Wait;
 
 /// How long an acceptor may take to answer a step.

@@ -17,6 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use synod_gateway::member_list::ACCEPTOR_TIMEOUT;
+use synod_gateway::member_list::Registry;
 use synod_link::Affiliation;
 use synod_protocol::policy::{Caller, Reason, Verdict, judge};
 use synod_protocol::transport::handshake::Hello;
@@ -25,8 +27,6 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::Composition;
-use crate::member_list::Registry;
-use crate::wait::ACCEPTOR_TIMEOUT;
 
 /// How long a process of any role may take to reply.
 pub(crate) const REPLY_TIMEOUT: Duration = ACCEPTOR_TIMEOUT;

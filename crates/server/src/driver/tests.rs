@@ -5,21 +5,22 @@
 mod restored;
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
+use synod_admin::ScopedCluster;
 use synod_client::{Client, Options};
+use synod_gateway::member_list::{Change, Registry, change};
 use synod_link::host::{self, Host};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::gateway::{Beside, Gateway};
+use crate::like_etcd::client_ports::OPENED;
 use crate::like_etcd::files;
-use crate::member_list::{Change, Entry, change};
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released");
 
@@ -60,36 +61,9 @@ fn take_image() {
     });
 }
 
-/// Hands the server to the test, in place of a gateway.
-struct Ports(mpsc::UnboundedSender<Beside>);
-
-impl ClientPorts for Ports {
-    fn open(&self, beside: Beside) -> BoxFuture<'_, Result<Box<dyn Gateway>>> {
-        let own = beside.registry.as_ref().unwrap().own().unwrap();
-        self.0.send(beside).unwrap();
-        Box::pin(async { Ok(Box::new(own) as _) })
-    }
-}
-
-impl Gateway for Entry {
-    fn serve(&self) -> BoxFuture<'_, Infallible> {
-        Box::pin(std::future::pending())
-    }
-    fn card(&self) -> Entry {
-        self.clone()
-    }
-    fn invitation(&self) -> String {
-        String::new()
-    }
-    fn has_leader(&self) -> bool {
-        true
-    }
-    fn is_leader(&self) -> bool {
-        false
-    }
-    fn drain(self: Box<Self>) -> BoxFuture<'static, ()> {
-        Box::pin(async {})
-    }
+struct Beside {
+    cluster: ScopedCluster,
+    registry: Arc<Registry>,
 }
 
 struct Machine {
@@ -120,12 +94,15 @@ impl Machine {
             Vec::from_iter(line.split_whitespace().chain(self.directory.to_str()).map(String::from));
         let config =
             MemberConfig::read(&arguments, &[("SYNOD_SEGMENT_BYTES".into(), "65536".into())].into()).unwrap();
-        let (ports, mut opened) = mpsc::unbounded_channel();
-        let member =
-            self.host.spawn(run_like_etcd(config, Box::new(Ports(ports)), Box::pin(std::future::pending())));
-        match timeout(Duration::from_secs(60), opened.recv()).await.expect("it never serves") {
-            Some(beside) => beside,
-            None => panic!("it doesn't start: {:?}", member.await),
+        let (sender, mut opened) = mpsc::unbounded_channel();
+        OPENED.set(Box::new(move |cluster, registry| {
+            sender.send(Beside { cluster: cluster.clone(), registry: Arc::clone(registry) }).unwrap();
+        }));
+        let member = self.host.spawn(run_like_etcd(config, Box::pin(std::future::pending())));
+        tokio::select! {
+            biased;
+            beside = timeout(Duration::from_secs(60), opened.recv()) => beside.expect("it never serves").unwrap(),
+            ended = member => panic!("it doesn't start: {ended:?}"),
         }
     }
 
@@ -139,8 +116,8 @@ impl Machine {
         for image in &images[1..] {
             self.crash().await;
             copy(image, &self.directory);
-            let Beside { cluster, registry, .. } = self.start(flags).await;
-            assert_eq!(registry.unwrap().list().members.len(), members, "{image:?}");
+            let Beside { cluster, registry } = self.start(flags).await;
+            assert_eq!(registry.list().members.len(), members, "{image:?}");
             let client = Client::connect(cluster.to_cluster(), Options::default());
             let found = client.get(key.unwrap_or("none")).await.unwrap();
             assert_eq!(found.value.is_some(), key.is_some(), "a crash has lost the keys: {image:?}");
@@ -193,12 +170,12 @@ fn a_restore_over_the_first_layout_survives_a_crash_after_each_file_operation() 
 fn a_join_and_a_forced_start_survive_a_crash_after_each_file_operation() {
     in_virtual_time(async || {
         let [first, second] = ["forced", "joined"].map(Machine::new);
-        let Beside { cluster, registry, .. } = first.start("").await;
+        let Beside { cluster, registry } = first.start("").await;
         let client = Client::connect(cluster.to_cluster(), Options::default());
         client.put("a", "kept").await.unwrap();
         client.close().await.unwrap();
         // A learner has no votes that a copy could lack.
-        change(&registry.unwrap(), &Change::Add { id: 2, peer_urls: vec![second.url()], is_learner: true })
+        change(&registry, &Change::Add { id: 2, peer_urls: vec![second.url()], is_learner: true })
             .await
             .unwrap();
         let flags = format!(

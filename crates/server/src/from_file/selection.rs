@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use synod_admin::membership::parse_node;
 use synod_console::host_check::host;
 use synod_daemon::Failure;
-use synod_operator::membership::parse_node;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 
 /// The value of `--gateway` that disables the gateway.

@@ -13,8 +13,10 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use sha2::{Digest, Sha256};
+use synod_admin::certificates;
+use synod_gateway::member_list::{Entry, MemberList};
+use synod_gateway::syntax::{address, is_https};
 use synod_link::{ANY_AUTHORITY_FILE, CA_FILE, ExternalCertificates, GATEWAY};
-use synod_operator::certificates;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, is_loopback};
 use tracing::warn;
@@ -23,11 +25,9 @@ use super::files::write_private;
 use super::flag_types::TlsVersion;
 use super::flags::Flags;
 use super::plan::exposed_url;
-use crate::member_list::{Entry, MemberList};
-use crate::syntax::{address, is_https};
 
 /// The directory with the certificates for client ports, next to the cluster file.
-pub const CLIENT_TLS_DIR: &str = "client-tls";
+pub(super) const CLIENT_TLS_DIR: &str = "client-tls";
 /// The directory with the certificates for peers, next to the cluster file.
 pub(super) const PEER_TLS_DIR: &str = "peer-tls";
 /// The PKCS #8 prefix before the 32 bytes of an Ed25519 private key (RFC 8410, 7).
@@ -267,7 +267,7 @@ fn remote_url(list: &MemberList, number: u16) -> Option<&String> {
 
 /// The certificates for the client ports. If `--auto-tls` must generate the server's certificate,
 /// the result's `identity` has empty paths.
-pub fn for_clients(flags: &Flags) -> Result<ExternalCertificates> {
+pub(super) fn for_clients(flags: &Flags) -> Result<ExternalCertificates> {
     let identity = identity(flags, "", flags.cert_file.as_deref(), flags.key_file.as_deref())?;
     ensure!(
         identity.is_some() || flags.auto_tls.is_on(),
@@ -292,7 +292,7 @@ pub fn for_clients(flags: &Flags) -> Result<ExternalCertificates> {
 
 /// Writes the certificate directory that the gateway reads. With `--auto-tls` and no certificate
 /// file, generates a self-signed certificate.
-pub fn install_for_clients(flags: &Flags, directory: &Path) -> Result<()> {
+pub(super) fn install_for_clients(flags: &Flags, directory: &Path) -> Result<()> {
     let mut external = for_clients(flags)?;
     if external.identity[0].as_os_str().is_empty() {
         let made = rcgen::generate_simple_self_signed(["localhost".into(), "127.0.0.1".into()])?;

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::{Access, access};
+use synod_gateway::member_list::Entry;
+use synod_gateway::syntax::{address, socket_path};
 use synod_protocol::Cluster;
 use tracing::{info, warn};
 
@@ -20,8 +22,6 @@ use super::home::{Home, Record};
 use super::join::NO_SEEDS;
 use super::load::restored_members;
 use super::{plan, request_size};
-use crate::member_list::Entry;
-use crate::syntax::{address, socket_path};
 
 /// The members that the cluster would have at the next start.
 struct Membership {
@@ -36,7 +36,7 @@ struct Membership {
 ///
 /// # Errors
 /// If the member would refuse to start, or if its peers would reject its certificates.
-pub fn check(config: &MemberConfig) -> Result<Cluster> {
+pub(super) fn check(config: &MemberConfig) -> Result<Cluster> {
     config.warn();
     check_directory(&config.data_dir).with_context(|| config.flags.cite("data-dir", "--data-dir"))?;
 
@@ -53,7 +53,7 @@ pub fn check(config: &MemberConfig) -> Result<Cluster> {
 
 /// The settings that tie a configuration to a running member.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub(super) struct Identity {
     data_dir: PathBuf,
     peer_urls: Vec<String>,
     flags: Flags,
@@ -61,7 +61,7 @@ pub struct Identity {
 
 impl Identity {
     /// The identity of a member that starts with `config`.
-    pub fn of(config: &MemberConfig) -> Identity {
+    pub(super) fn of(config: &MemberConfig) -> Identity {
         Identity {
             data_dir: config.data_dir.clone(),
             peer_urls: config.peer_urls.clone(),
@@ -75,7 +75,7 @@ impl Identity {
 ///
 /// # Errors
 /// If it would refuse to start, or if its peers wouldn't find or accept it.
-pub fn check_restart(config: &MemberConfig, running: &Identity) -> Result<Vec<String>> {
+pub(super) fn check_restart(config: &MemberConfig, running: &Identity) -> Result<Vec<String>> {
     let MemberConfig { data_dir, peer_urls, .. } = config;
     ensure!(*data_dir == running.data_dir, "its data directory has changed to {}", data_dir.display());
     check_directory(data_dir)?;
@@ -109,7 +109,7 @@ pub fn check_restart(config: &MemberConfig, running: &Identity) -> Result<Vec<St
 }
 
 /// The TCP addresses that the `--listen-…` flags name.
-pub fn listen_addresses(flags: &Flags) -> Vec<String> {
+pub(super) fn listen_addresses(flags: &Flags) -> Vec<String> {
     let urls = [
         flags.listen_peer_urls.or(""),
         flags.listen_client_urls.or(""),

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use synod_client::{Client, Consistency};
+use synod_gateway::Server as Gateway;
 use synod_protocol::Revision;
 use tokio::time::{Instant, sleep};
 
 use super::flag_types::{CompactionMode, Retention};
 use super::flags::Flags;
-use crate::gateway::Gateway;
 
 /// The maximum interval between two compactions. etcd uses this interval in revision mode.
 const MAX_INTERVAL: Duration = Duration::from_secs(300);
@@ -62,7 +62,7 @@ impl AutoCompaction {
     /// Compacts the history periodically. Every member keeps samples of the current revision, to
     /// know which revision is old enough. Only the member that etcd's clients see as the leader
     /// compacts.
-    pub(super) async fn run(self, client: &Client, gateway: &dyn Gateway) -> Infallible {
+    pub(super) async fn run(self, client: &Client, gateway: &Gateway) -> Infallible {
         let (age, revisions, pause) = match self {
             AutoCompaction::Periodic(time) => (time, 0, MAX_INTERVAL.min(time / 10)),
             AutoCompaction::Revisions(count) => (Duration::ZERO, count, MAX_INTERVAL),

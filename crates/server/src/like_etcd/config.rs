@@ -2,12 +2,16 @@
 //! variables, and is validated before anything starts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use clap::ValueEnum;
 use synod_daemon::{Failure, LogFormat};
+use synod_gateway::settings::Settings;
+use synod_gateway::syntax::is_https;
+use synod_link::ExternalCertificates;
+use synod_protocol::Cluster;
 use synod_protocol::cluster::{Override, parse_delay};
 use tracing::{info, warn};
 
@@ -15,9 +19,8 @@ use super::compaction::AutoCompaction;
 use super::flag_types::{ClusterState, LogLevel, LogStyle, QuotaBytes};
 use super::flags::Flags;
 use super::log_outputs::LogOutputs;
-use super::plan;
+use super::{certificates, plan, ports};
 use crate::composition::Engine;
-use crate::syntax::is_https;
 
 /// The range that Synod allows for `election_timeout_ms`. `--election-timeout` is clamped to it.
 const MIN_ELECTION_MS: usize = 50;
@@ -48,6 +51,24 @@ pub struct MemberConfig {
     pub(super) quota_bytes: u64,
     pub(super) compaction: Option<AutoCompaction>,
     pub(super) heal_after: Option<Duration>,
+    pub(super) gateway: Settings,
+    /// Absent if no port for clients uses TLS.
+    pub(super) client_certificates: Option<ExternalCertificates>,
+    pub(super) sources: Sources,
+}
+
+/// The arguments and environment variables that a configuration was read from.
+#[derive(Clone)]
+pub(super) struct Sources {
+    pub(super) arguments: Vec<String>,
+    pub(super) variables: BTreeMap<String, String>,
+}
+
+/// Prints no field, because variables may contain secrets.
+impl std::fmt::Debug for Sources {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Sources").finish_non_exhaustive()
+    }
 }
 
 impl MemberConfig {
@@ -108,6 +129,9 @@ impl MemberConfig {
         };
 
         let data_dir = flags.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", plan::name(&flags)));
+        warnings.extend(ports::rules(&flags).1);
+        let client_ports = ports::ports(&flags, &Cluster::example((1, 1, 1), ""), Path::new(""))?;
+        let has_tls = client_ports.iter().any(|port| port.cluster.gateway_tls.is_some());
         Ok(MemberConfig {
             data_dir: std::path::absolute(data_dir)?,
             joins: flags.initial_cluster_state == Some(ClusterState::Existing),
@@ -123,6 +147,9 @@ impl MemberConfig {
             quota_bytes: flags.quota_backend_bytes.map_or(0, |QuotaBytes(bytes)| bytes),
             compaction: AutoCompaction::of(&flags)?,
             heal_after,
+            client_certificates: has_tls.then(|| certificates::for_clients(&flags)).transpose()?,
+            gateway: ports::settings(&flags)?,
+            sources: Sources { arguments: arguments.into(), variables: variables.clone() },
             flags,
             warnings,
         })

@@ -12,12 +12,12 @@
 use std::time::Duration;
 
 use anyhow::Error;
+use synod_gateway::member_list::{Entry, Report};
 
 use super::config::MemberConfig;
 use super::etcd_member::RestoredMember;
 use super::home::{Home, Record, Stage};
 use super::plan;
-use crate::member_list::{Entry, Report};
 
 /// The value of `Record::source` if `--force-new-cluster` loads the new cluster from the member's
 /// own data.

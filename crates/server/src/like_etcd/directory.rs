@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use synod_admin::membership::parse_node;
 use synod_console::local_cluster;
 use synod_journal::directory::LockedFile;
-use synod_operator::membership::parse_node;
 use synod_protocol::Cluster;
 use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::member_key::MemberKey;

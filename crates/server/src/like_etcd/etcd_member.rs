@@ -16,10 +16,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use prost::Message;
 use serde::Deserialize;
+use synod_backup::backup::etcd_members;
 use synod_daemon::Failure;
-use synod_operator::backup::etcd_members;
-
-use crate::member_list::Entry;
+use synod_gateway::member_list::Entry;
 
 const FIRST_WAL: &str = "0000000000000000-0000000000000000.wal";
 /// etcd's codes for the types of WAL records that this module reads.

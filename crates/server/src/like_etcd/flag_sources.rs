@@ -19,7 +19,7 @@ use std::path::Path;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
-use synod_operator::text::excerpt;
+use synod_admin::text::excerpt;
 
 use super::flag_table::{Row, Treatment};
 use super::flag_types::{Given, Written, bare, is_off, is_plain_false, is_true};

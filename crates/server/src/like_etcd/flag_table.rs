@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use Treatment::{AlwaysOn, Meaningless, Obeyed, Refused, Warned};
+use synod_gateway::member_list::Entry;
 
 use super::flag_types::{
     AuthToken, BadValue, CipherSuites, ClusterState, CompactionMode, FlagType, Given, Interval, LogLevel,
     LogStyle, NeededUrls, QuotaBytes, Retention, Rotation, Switch, TlsVersion, Tolerated, Urls, Written,
     bare, is_off,
 };
-use crate::member_list::Entry;
 
 /// How Synod treats a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

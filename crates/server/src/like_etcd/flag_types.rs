@@ -8,11 +8,10 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::Deserialize;
+use synod_admin::text::excerpt;
+use synod_gateway::member_list::Entry;
+use synod_gateway::syntax::{duration, interval, url};
 use synod_link::ExternalCertificates;
-use synod_operator::text::excerpt;
-
-use crate::member_list::Entry;
-use crate::syntax::{duration, interval, url};
 
 /// The spellings of booleans that Go's flag parser or YAML 1.1 accepts.
 const TRUE: [&str; 6] = ["true", "t", "1", "yes", "y", "on"];

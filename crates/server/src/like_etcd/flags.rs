@@ -2,11 +2,11 @@
 //! [table](super::flag_table) gives the flag a type. All later code uses only the typed values.
 
 use anyhow::{Result, ensure};
+use synod_gateway::syntax::is_https;
 
 use super::flag_sources::{CHECK_CONFIG, FlagTexts, HEAL_AFTER, INSECURE};
 pub use super::flag_table::Flags;
 use super::flag_types::{FlagType, Switch, inside_quotes, is_off, is_plain_false};
-use crate::syntax::is_https;
 
 impl Flags {
     /// Parses the flags from the arguments, environment variables and config file. Also returns the

@@ -47,10 +47,13 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use sha2::{Digest, Sha256};
+use synod_admin::ScopedCluster;
 use synod_client::{Client, Consistency, Options};
 use synod_daemon::{Access, Caller, Gate, recorded_cluster_version};
+use synod_gateway::member_list::ACCEPTOR_TIMEOUT;
+use synod_gateway::member_list::{Entry, Registry};
+use synod_gateway::syntax::{address, is_https, socket_path};
 use synod_link::{facts_at, with_timeout};
-use synod_operator::ScopedCluster;
 use synod_protocol::member_key::{MemberKey, PublicFacts, Trailer};
 use synod_protocol::transport::handshake::HandshakeRefusal;
 use synod_protocol::{AcceptorId, ClusterVersion, NodeId};
@@ -62,9 +65,6 @@ use super::certificates::PeerSecurity;
 use super::flags::Flags;
 use super::home::Home;
 use super::plan;
-use crate::member_list::{Entry, Registry};
-use crate::syntax::{address, is_https, socket_path};
-use crate::wait::ACCEPTOR_TIMEOUT;
 
 /// Time between two reviews of the open connections.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);

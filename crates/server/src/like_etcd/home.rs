@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use synod_daemon::Failure;
+use synod_gateway::member_list::{Entry, Known, MemberList};
 use synod_journal::directory::read_only::ReadOnly;
 use synod_link::host;
 use synod_protocol::advice::{Deployment, LIKE_ETCD, Remedy};
@@ -24,7 +25,6 @@ use super::certificates::{PEER_TLS_DIR, PeerSecurity};
 use super::config::MemberConfig;
 use super::files::write_private;
 use super::plan;
-use crate::member_list::{Entry, Known, MemberList};
 
 pub(crate) const RECORD_FILE: &str = "member.json";
 pub(crate) const CLUSTER_FILE: &str = "cluster.toml";
@@ -292,7 +292,7 @@ impl Home {
     /// more members than the record.
     pub(super) fn journal_has_others(&self) -> bool {
         let journal = ReadOnly::open(self.directory_of(AcceptorId(self.record.number).into()));
-        let votes = journal.ok().and_then(|disk| synod_recovery::read_journal(disk, Slot::ZERO));
+        let votes = journal.ok().and_then(|disk| synod_backup::recovery::read_journal(disk, Slot::ZERO));
         let has_others = |list: MemberList| {
             !list.is_sole_voter(self.record.number)
                 || list.members.len() > self.record.known.list.members.len()

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::select_ok;
+use synod_admin::ScopedCluster;
+use synod_gateway::member_list::{Entry, Known, MemberList, Registry, Report};
+use synod_gateway::syntax::address;
 use synod_link::{LinkError, host, with_timeout};
-use synod_operator::ScopedCluster;
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;
@@ -19,8 +21,6 @@ use super::certificates::PeerSecurity;
 use super::config::MemberConfig;
 use super::home::{Home, Record};
 use super::legacy;
-use crate::member_list::{Entry, Known, MemberList, Registry, Report};
-use crate::syntax::address;
 use crate::wait::Wait;
 
 /// How long one attempt may take.

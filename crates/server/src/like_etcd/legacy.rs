@@ -9,13 +9,13 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use synod_gateway::member_list::{Entry, Known, MemberList, stable_id};
+use synod_gateway::syntax::{host, socket_path};
 use synod_protocol::{Cluster, wire};
 
 use super::config::MemberConfig;
 use super::home::{CLUSTER_FILE, Home, Record};
 use super::plan::{self, port};
-use crate::member_list::{Entry, Known, MemberList, stable_id};
-use crate::syntax::{host, socket_path};
 
 /// The name of a file whose presence means that the directory's cluster may not be formed yet.
 pub(super) const FORMING_FILE: &str = "forming";

@@ -17,16 +17,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use synod_admin::ScopedCluster;
+use synod_admin::bootstrap::Descent;
+use synod_backup::LogReport;
+use synod_backup::backup::Reader;
+use synod_backup::recovery::Rescue;
+use synod_backup::restore::{self, Plan, Purpose, RestoreError};
 use synod_client::{Client, Options};
 use synod_daemon::Failure;
+use synod_gateway::member_list::{Entry, MemberList};
 use synod_journal::directory::{LOCK, LockedFile};
 use synod_link::host;
-use synod_operator::backup::Reader;
-use synod_operator::bootstrap::Descent;
-use synod_operator::restore::{self, Plan, Purpose, RestoreError};
-use synod_operator::{LogReport, ScopedCluster};
 use synod_protocol::{Cluster, ClusterId, LearnerId, ProposerId, Stage, Succession, wire};
-use synod_recovery::Rescue;
 use tokio::time::sleep;
 use tracing::{error, warn};
 
@@ -40,7 +42,6 @@ use super::home::{Home, Record};
 use super::plan::{self, DEFAULT_PEER_URL};
 use super::roles::MemberRoles;
 use crate::healing::directory::AcceptorDirectory;
-use crate::member_list::{Entry, MemberList};
 use crate::wait::{Wait, Waiting};
 
 /// How long the member's own learner may take to reply.
@@ -192,7 +193,7 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
 
     let rescue = host::spawn_blocking(move || examine(&without_members, &paths)).await?.map_err(|error| {
         let outcome = match error.downcast_ref() {
-            Some(synod_recovery::RecoveryError::NoState(_)) => {
+            Some(synod_backup::recovery::RecoveryError::NoState(_)) => {
                 "--force-new-cluster found no keys in this data directory. Use the flag on another member, or \
                  restore a snapshot. If the cluster had no keys, start with an empty data directory and only this \
                  member in --initial-cluster"
@@ -233,7 +234,7 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
 fn examine(cluster: &Cluster, paths: &[PathBuf]) -> Result<Rescue> {
     let work = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(runtime.block_on(synod_recovery::examine(cluster, paths, Default::default()))?)
+        Ok(runtime.block_on(synod_backup::recovery::examine(cluster, paths, Default::default()))?)
     };
     std::thread::scope(|scope| scope.spawn(work).join()).expect("a panic ends the process")
 }

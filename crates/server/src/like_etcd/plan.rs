@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use synod_operator::text::excerpt;
+use synod_admin::text::excerpt;
+use synod_gateway::member_list::{Entry, MemberList};
+use synod_gateway::syntax::{address, host, is_connectable, socket_path};
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::wire;
 
 use super::flags::Flags;
-use crate::member_list::{Entry, MemberList};
-use crate::syntax::{address, host, is_connectable, socket_path};
 
 /// The minimum and maximum of the limit on a value's size. The minimum is etcd's default request
 /// size, 1.5 MiB. The maximum is the largest size that a cluster supports.
@@ -18,15 +18,15 @@ const VALUE_BYTES: (u64, u64) = (3 << 19, synod_protocol::MAX_VALUE_BYTES);
 /// etcd's default peer URL.
 pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 /// etcd's default client URL.
-pub const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
+pub(super) const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 
 /// The port of `HOST:PORT`.
-pub fn port(address: &str) -> &str {
+pub(super) fn port(address: &str) -> &str {
     address.rsplit_once(':').map_or("", |(_, port)| port)
 }
 
 /// The member's name.
-pub fn name(flags: &Flags) -> &str {
+pub(super) fn name(flags: &Flags) -> &str {
     flags.name.as_deref().unwrap_or("default")
 }
 
@@ -44,7 +44,7 @@ pub(super) fn exposed_url(flags: &Flags) -> Option<String> {
 }
 
 /// The peer URLs at which other members reach this member, according to its flags.
-pub fn peer_urls(flags: &Flags) -> Vec<String> {
+pub(super) fn peer_urls(flags: &Flags) -> Vec<String> {
     let listed = flags.initial_cluster.iter().find(|member| member.name == name(flags));
     let default =
         listed.map_or_else(|| flags.listen_peer_urls.or(DEFAULT_PEER_URL), |own| own.peer_urls.clone());
@@ -63,7 +63,7 @@ pub(super) fn listen_peer_urls(flags: &Flags, own: &Entry, is_sole_voter: bool) 
 }
 
 /// Whether listening at both URLs would need the same port or socket file.
-pub fn share_port(one: &str, other: &str) -> bool {
+pub(super) fn share_port(one: &str, other: &str) -> bool {
     if socket_path(one).or(socket_path(other)).is_some() {
         return socket_path(one) == socket_path(other);
     }
@@ -127,7 +127,7 @@ pub(super) fn value_bytes(flags: &Flags) -> u64 {
 
 /// The address at which to listen for this URL. It covers the same network interfaces as etcd
 /// would. `:PORT` means all interfaces.
-pub fn listen_address(raw_url: &str) -> String {
+pub(super) fn listen_address(raw_url: &str) -> String {
     match host(raw_url) {
         _ if socket_path(raw_url).is_some() => raw_url.into(),
         "localhost" => format!("127.0.0.1:{}", port(raw_url)),

@@ -5,21 +5,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use synod_member::like_etcd::flag_types::{AuthToken, Interval};
-use synod_member::like_etcd::flags::Flags;
-use synod_member::like_etcd::plan::{DEFAULT_CLIENT_URL, listen_address, name, peer_urls, port, share_port};
-use synod_member::syntax::is_https;
+use synod_gateway::settings::Settings;
+use synod_gateway::syntax::is_https;
+use synod_gateway::{
+    IDLE_TIMEOUT, ListenConfig, PortRules, SubjectCounts, TokenConfig, TokenPolicy, lasting_key, max_calls,
+};
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 use synod_protocol::txn::MAX_TXN_OPS;
 use tracing::warn;
 
-use crate::authentication::{TokenConfig, TokenPolicy};
-use crate::membership::signing_keys::lasting_key;
-use crate::server::ListenConfig;
-use crate::server::http2::max_calls;
-use crate::server::rules::{IDLE_TIMEOUT, PortRules, SubjectCounts};
-use crate::settings::Settings;
+use super::flag_types::{AuthToken, Interval};
+use super::flags::Flags;
+use super::plan::{DEFAULT_CLIENT_URL, listen_address, name, peer_urls, port, share_port};
 
 /// gRPC's minimum for the interval between two keep-alive pings.
 const MIN_PING_INTERVAL: Duration = Duration::from_secs(1);

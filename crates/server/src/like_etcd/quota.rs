@@ -5,11 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use synod_admin::ScopedCluster;
 use synod_client::{CallError, Client, Options};
-use synod_operator::ScopedCluster;
+use synod_gateway::member_list::MemberList;
 use tracing::{info, warn};
-
-use crate::member_list::MemberList;
 
 fn describe(bytes: u64) -> String {
     if bytes == 0 { "none".into() } else { bytes.to_string() }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use synod_client::{CallError, Client, Options};
+use synod_gateway::member_list::{MemberList, REQUEST_TIMEOUT};
 use synod_protocol::{AcceptorId, ClusterVersion, MAX_VALUE_BYTES};
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -15,7 +16,6 @@ use super::flags::Flags;
 use super::home::Home;
 use super::plan;
 use super::roles::{MemberRoles, POLL_INTERVAL};
-use crate::member_list::{MemberList, REQUEST_TIMEOUT};
 
 /// The limit that the flags request, if it is higher than the limit with which the cluster was
 /// formed.

@@ -13,9 +13,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
+use synod_admin::ScopedCluster;
 use synod_daemon::RolePort;
+use synod_gateway::member_list::{Known, MemberList, Registry};
+use synod_gateway::syntax::{address, is_connectable, is_https, socket_path};
 use synod_link::{Affiliation, Scope, host, members_at, with_timeout};
-use synod_operator::ScopedCluster;
 use synod_protocol::member_key::KeySource;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;
@@ -32,8 +34,6 @@ use super::own_roles::OwnRoles;
 use super::plan;
 use crate::composition::{Composition, Founding, REPLY_TIMEOUT, open_port};
 use crate::healing::Healer;
-use crate::member_list::{Known, MemberList, Registry};
-use crate::syntax::{address, is_connectable, is_https, socket_path};
 use crate::wait::QUORUM_WAIT;
 
 /// The interval at which the roster is polled.
@@ -127,7 +127,7 @@ impl MemberRoles {
 
         let own = server.own_cluster();
         let registry = Registry::new(own.clone(), number, home.record.known.clone(), config.max_learners);
-        let registry = Arc::new(registry.with_probes(server.roles().probes().clone()));
+        let registry = Arc::new(registry.with_roles(server.local_roles()));
         let gate = Arc::new(PeerGate::new(&config.flags, &security, home.clone(), Arc::clone(&registry)));
         server.roles().set_gate(gate.clone());
 

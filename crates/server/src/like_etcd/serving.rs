@@ -15,20 +15,21 @@ use std::time::Duration;
 
 use anyhow::Result;
 use synod_client::{CallError, Client, Consistency, Options};
+use synod_gateway::Server as Gateway;
+use synod_gateway::member_list::{
+    Change, ChangeError, Entry, MemberList, REQUEST_TIMEOUT, Registry, SILENCE_TIMEOUT, change,
+};
 use synod_protocol::transport::timeouts::JOIN_RETRY;
 use synod_protocol::{LearnerId, Slot};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
+use super::client_ports::ClientPorts;
 use super::config::MemberConfig;
 use super::home::{CLUSTER_FILE, Home};
 use super::roles::{MemberRoles, POLL_INTERVAL};
 use super::{plan, quota, request_size};
 use crate::composition::announce;
-use crate::gateway::{ClientPorts, Gateway};
-use crate::member_list::{
-    Change, ChangeError, Entry, MemberList, REQUEST_TIMEOUT, Registry, SILENCE_TIMEOUT, change,
-};
 use crate::wait::{Wait, Waiting};
 
 /// The longest time for which the client ports stay closed while the member waits for a leader, and
@@ -63,7 +64,7 @@ pub(super) fn warn_of_flags(config: &MemberConfig, home: &Home) {
 /// Starts the learner, and serves clients. Returns only if the gateway's ports can't be opened.
 pub(super) async fn serve(
     config: &MemberConfig,
-    ports: &dyn ClientPorts,
+    ports: &ClientPorts,
     roles: &MemberRoles,
 ) -> Result<Infallible> {
     roles.start_role(LearnerId);
@@ -80,7 +81,7 @@ pub(super) async fn serve(
 
 async fn serve_clients(
     config: &MemberConfig,
-    ports: &dyn ClientPorts,
+    ports: &ClientPorts,
     roles: &MemberRoles,
 ) -> Result<Infallible> {
     let MemberRoles { server, home, registry, .. } = roles;
@@ -105,7 +106,7 @@ async fn serve_clients(
     let mut served = Box::pin(wait_until_served(config, roles, &client));
     let is_served = timeout(LEADER_WAIT, &mut served).await.is_ok();
 
-    let gateway = server.open_gateway(ports, Some(Arc::clone(registry))).await?;
+    let gateway = ports.open(config, server, Arc::clone(registry)).await?;
     own.publish(&gateway.card());
     registry.learn_from([gateway.card()].into_iter());
     let publish = Change::Publish(own);
@@ -249,7 +250,7 @@ async fn apply_agreed_quota(
 
 /// Reports readiness once the gateway sees a leader. If this member's entry isn't published yet,
 /// `unpublished` is the change that publishes it, and this function retries that change.
-async fn become_ready(registry: &Registry, gateway: &dyn Gateway, mut unpublished: Option<&Change>) {
+async fn become_ready(registry: &Registry, gateway: &Gateway, mut unpublished: Option<&Change>) {
     if let Some(publish) = unpublished.take_if(|_| registry.known().is_replicated) {
         retry_change(registry, publish).await;
     }

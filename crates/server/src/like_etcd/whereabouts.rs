@@ -23,6 +23,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::join_all;
+use synod_gateway::member_list::{Entry, reach_moved};
+use synod_gateway::syntax::address;
 use synod_link::lookup_failure;
 use synod_protocol::advice::{Deployment, EtcdMember, Remedy};
 use synod_protocol::{AcceptorId, TroubleKind};
@@ -30,8 +32,6 @@ use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use super::roles::{MemberRoles, POLL_INTERVAL};
-use crate::member_list::{Entry, reach_moved};
-use crate::syntax::address;
 use crate::wait::{Wait, Waiting};
 
 /// The timeout of a DNS lookup.

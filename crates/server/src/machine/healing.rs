@@ -11,8 +11,8 @@
 
 use std::time::Duration;
 
+use synod_admin::membership::Obstacle;
 use synod_daemon::RoleStop;
-use synod_operator::membership::Obstacle;
 use synod_protocol::advice::Deployment;
 use synod_protocol::{DiskId, HaltCause};
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use synod_admin::membership::Obstacle;
 use synod_daemon::RoleStop;
-use synod_operator::membership::Obstacle;
+use synod_gateway::member_list::{Known, Report};
 use synod_protocol::DiskId;
 use synod_protocol::message::Formation;
 
@@ -14,7 +15,6 @@ use crate::healing::directory::Label;
 use crate::like_etcd::decision::{Chore, Found};
 use crate::like_etcd::home::Home;
 use crate::like_etcd::{Origin, Started};
-use crate::member_list::{Known, Report};
 use crate::wait::Wait;
 
 /// An input of the state machine, usually the result of a task.

@@ -2,12 +2,12 @@
 
 use anyhow::{Error, anyhow};
 use synod_daemon::Failure;
+use synod_gateway::member_list::{Entry, Report};
 use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::{AcceptorId, ClusterId, Halt, HaltCause};
 
 use crate::composition::{Claim, Twin};
 use crate::like_etcd::home::{Home, Stage};
-use crate::member_list::{Entry, Report};
 
 /// The reason why a server stops. An `Entry` in a variant is the server's own entry in the member
 /// list.
@@ -84,7 +84,7 @@ impl Others {
      hint: to add this host again, {}",
     for_member(Remedy::Add)
 )]
-pub struct Removed;
+pub(crate) struct Removed;
 
 fn for_member(remedy: Remedy<'_>) -> String {
     remedy.worded(Deployment::LikeEtcd)

@@ -20,10 +20,10 @@
 
 use std::time::Duration;
 
+use synod_gateway::member_list::{MemberList, Report};
 use synod_protocol::advice::Deployment;
 
 use crate::composition::Claim;
-use crate::member_list::{MemberList, Report};
 use crate::wait::Wait;
 
 /// The information that a member without data has collected about the cluster that lists it.

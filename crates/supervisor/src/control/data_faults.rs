@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use synod_operator::ScopedCluster;
-use synod_operator::rpc::Connection;
+use synod_admin::ScopedCluster;
+use synod_admin::rpc::Connection;
 use synod_protocol::message::Status;
 use synod_protocol::scrub::ScrubReport;
 use synod_protocol::{Cluster, NodeId, Slot};

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::{FutureExt, LocalBoxFuture};
-use synod_operator::membership::Edit;
-use synod_operator::{bootstrap, membership};
+use synod_admin::membership::Edit;
+use synod_admin::{bootstrap, membership};
 use synod_protocol::message::Status;
 use synod_protocol::{AcceptorId, LearnerId, NodeId, Slot};
 use tokio::time::timeout;

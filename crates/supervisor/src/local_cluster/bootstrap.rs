@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use synod_operator::ScopedCluster;
-use synod_operator::rpc::RpcError;
-use synod_operator::{bootstrap, certificates};
+use synod_admin::ScopedCluster;
+use synod_admin::rpc::RpcError;
+use synod_admin::{bootstrap, certificates};
 use synod_protocol::cluster::Protection;
 use synod_protocol::message::{PhaseName, ProposerStatus, Status};
 use synod_protocol::{Cluster, ClusterId, NodeId, ProposerId};

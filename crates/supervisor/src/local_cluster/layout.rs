@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use synod_operator::launch;
+use synod_admin::launch;
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::{AcceptorId, Cluster, NodeId};
 

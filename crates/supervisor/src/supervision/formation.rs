@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use synod_operator::bootstrap::FormError;
+use synod_admin::bootstrap::FormError;
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::{ClusterId, NodeId};
 use tokio::time::{sleep, timeout};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use synod_operator::ScopedCluster;
-use synod_operator::membership::discover;
+use synod_admin::ScopedCluster;
+use synod_admin::membership::discover;
 use synod_protocol::message::Status;
 use synod_protocol::{Cluster, ClusterId, NodeId};
 use tokio::time::{sleep, timeout};

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use synod_operator::ScopedCluster;
-use synod_operator::rpc::{Connection, RpcError};
-use synod_operator::{PollHandler, StatusPoller};
+use synod_admin::ScopedCluster;
+use synod_admin::rpc::{Connection, RpcError};
+use synod_admin::{PollHandler, StatusPoller};
 use synod_protocol::message::{Formation, PhaseName, Status};
 use synod_protocol::{Ballot, Cluster, NodeId};
 use tokio::sync::{mpsc, watch};

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use synod_operator::ScopedCluster;
-use synod_operator::rpc::Connection;
-use synod_operator::status::{Assessment, Facts, ProblemKind};
+use synod_admin::ScopedCluster;
+use synod_admin::rpc::Connection;
+use synod_admin::status::{Assessment, Facts, ProblemKind};
 use synod_protocol::{HealthReport, NodeId, QuorumSystem, Symptom, TroubleKind};
 
 use super::supervisor::{ClusterState, Supervisor};

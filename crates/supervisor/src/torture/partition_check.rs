@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures::future::{FutureExt, LocalBoxFuture};
-use synod_operator::membership;
+use synod_admin::membership;
 
 use super::targets::Targets;
 use crate::fault::Fault;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use rand::RngExt;
 use rand::rngs::StdRng;
-use synod_operator::ScopedCluster;
+use synod_admin::ScopedCluster;
 use synod_protocol::message::{AcceptorStatus, Formation, Status};
 use synod_protocol::{Cluster, ClusterVersion, NodeId};
 use tokio::process::Command;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::json;
+use synod_backup::archive::{self, RecoveryWindow, Settings};
 use synod_console::{Shutdown, duration, eprintln};
-use synod_operator::archive::{self, RecoveryWindow, Settings};
 
 use crate::exit::{Exit, Usage};
 use crate::input::recovery_target;

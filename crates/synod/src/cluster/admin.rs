@@ -9,11 +9,11 @@ use std::time::{Duration, SystemTime};
 use anyhow::ensure;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use synod_admin::certificates::{self, AUTHORITY_KEY};
+use synod_admin::membership::{self, Edit, HostReplacement, MemberAddress, Membership, parse_node};
+use synod_admin::{ScopedCluster, bootstrap, status, wait_for_redundancy};
 use synod_client::{CallError, Client, Failure, Refusal};
 use synod_console::eprintln;
-use synod_operator::certificates::{self, AUTHORITY_KEY};
-use synod_operator::membership::{self, Edit, HostReplacement, MemberAddress, Membership, parse_node};
-use synod_operator::{ScopedCluster, bootstrap, status, wait_for_redundancy};
 use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, MAX_VALUE_BYTES, NodeId, Rosters};
 
@@ -337,19 +337,19 @@ impl Admin {
             Step::Upgrade => {
                 let timeout = invocation.deadline.max(bootstrap::STARTUP_TIMEOUT);
                 let version =
-                    synod_operator::upgrade(&invocation.cluster, timeout, |line| eprintln!("{line}")).await?;
+                    synod_admin::upgrade(&invocation.cluster, timeout, |line| eprintln!("{line}")).await?;
                 eprintln!("done: cluster version {version}");
                 Ok(Exit::Ok)
             }
             Step::Scrub { names, output } => {
                 let scrubbed =
-                    synod_operator::scrub(&invocation.cluster, &names, |line| eprintln!("{line}")).await;
+                    synod_admin::scrub(&invocation.cluster, &names, |line| eprintln!("{line}")).await;
                 let scrubbed = scrubbed.map_err(|error| crate::exit::Usage(error.to_string()))?;
                 output.report(&scrubbed)?;
                 Ok(if scrubbed.is_clean() { Exit::Ok } else { Exit::Failed })
             }
             Step::Divergence { trust: None } => {
-                let divergence = synod_operator::divergence(&invocation.cluster).await?;
+                let divergence = synod_admin::divergence(&invocation.cluster).await?;
                 print_report(&divergence);
                 anyhow::ensure!(
                     divergence.has_answers(),
@@ -358,7 +358,7 @@ impl Admin {
                 Ok(if divergence.is_suspected() { Exit::Failed } else { Exit::Ok })
             }
             Step::Divergence { trust: Some(right) } => {
-                for wrong in synod_operator::trust(&invocation.cluster, right).await? {
+                for wrong in synod_admin::trust(&invocation.cluster, right).await? {
                     eprintln!(
                         "{wrong} has a different state, and won't serve clients\n\
                          hint: move its data directory away and start it again, so that it fetches a \

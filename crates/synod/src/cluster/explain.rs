@@ -2,7 +2,7 @@
 //! the recent messages that manage the cluster, such as those for handovers and upgrades.
 
 use clap::Args;
-use synod_operator::explain::{Stopwatch, control_trace, slot_trace};
+use synod_admin::explain::{Stopwatch, control_trace, slot_trace};
 use synod_protocol::Slot;
 
 use crate::exit::Exit;

@@ -1,16 +1,16 @@
 //! `synod admin recover`: prints the recovery report, asks the operator for confirmation, and then
-//! saves the result or loads it into a new cluster. The recovery itself is in `synod_recovery`.
+//! saves the result or loads it into a new cluster. The recovery itself is in `synod_backup::recovery`.
 
 use std::io::{self, IsTerminal, Write, stdin};
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use clap::Args;
+use synod_backup::recovery::{ExamineOptions, Rescue};
+use synod_backup::restore;
 use synod_console::{Output, eprintln};
-use synod_operator::restore;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
-use synod_recovery::{ExamineOptions, Rescue};
 
 use crate::backup::STDIO;
 use crate::exit::Exit;
@@ -88,7 +88,7 @@ impl Recover {
             skipped_revisions: self.bump_revision,
             allows_incomplete: self.allow_incomplete,
         };
-        let rescue = synod_recovery::examine(&invocation.cluster, &self.paths, options).await?;
+        let rescue = synod_backup::recovery::examine(&invocation.cluster, &self.paths, options).await?;
 
         if is_piped {
             eprintln!("{}", rescue.full_report().trim_end());

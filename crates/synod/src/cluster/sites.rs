@@ -3,9 +3,9 @@
 
 use clap::Args;
 use serde_json::json;
+use synod_admin::membership::{self, parse_node};
+use synod_admin::{MoveError, PlaceError, SiteTolerance};
 use synod_console::{eprintln, println};
-use synod_operator::membership::{self, parse_node};
-use synod_operator::{MoveError, PlaceError, SiteTolerance};
 use synod_protocol::{Cluster, Location, NodeId, Placement, ProposerId, Site, printable};
 
 use crate::exit::{Exit, Usage};
@@ -39,7 +39,7 @@ impl Place {
         let location = if self.reset { Location::default() } else { Location::new(self.site, self.priority) };
         let placement = match self.members.as_slice() {
             [] => known_placement(invocation, &cluster).await,
-            members => match synod_operator::place(&cluster, members, &location).await {
+            members => match synod_admin::place(&cluster, members, &location).await {
                 Err(error @ (PlaceError::NoMember(_) | PlaceError::NoProposer(_))) => {
                     anyhow::bail!(Usage(error.to_string()))
                 }
@@ -74,7 +74,7 @@ fn print_placement(cluster: &Cluster, placement: &Placement, output: Format) {
 /// priorities come from the file.
 pub(super) async fn known_placement(invocation: &Invocation, cluster: &Cluster) -> Placement {
     let file = &invocation.cluster.settings.placement;
-    let Some(reported) = synod_operator::placement(cluster).await else { return file.clone() };
+    let Some(reported) = synod_admin::placement(cluster).await else { return file.clone() };
     let location =
         |(node, _)| (node, reported.location(node).or(&Location::new(file.site(node).cloned(), None)));
     cluster.nodes().chain(cluster.observers()).map(location).collect()
@@ -108,8 +108,7 @@ fn proposer(text: &str) -> Result<ProposerId, String> {
 impl MoveLeader {
     pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let cluster = membership::current_cluster(&invocation.cluster).await;
-        let (before, after) = match synod_operator::move_leader(&cluster, self.to, invocation.deadline).await
-        {
+        let (before, after) = match synod_admin::move_leader(&cluster, self.to, invocation.deadline).await {
             Err(error @ MoveError::NoMember(_)) => anyhow::bail!(Usage(error.to_string())),
             moved => moved?,
         };

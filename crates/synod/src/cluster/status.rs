@@ -36,7 +36,7 @@ impl Status {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let began = Instant::now();
         let overview = loop {
-            let overview = synod_operator::overview(&invocation.cluster).await;
+            let overview = synod_admin::overview(&invocation.cluster).await;
             let left = self.wait.unwrap_or_default().saturating_sub(began.elapsed());
             if left.is_zero() || overview.defects().is_empty() {
                 break overview;

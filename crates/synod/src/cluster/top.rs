@@ -1,6 +1,6 @@
 //! `synod top`: a terminal dashboard of the cluster's last five minutes.
 //!
-//! The content comes from [`synod_operator::monitor`], and [`screen`] draws it. This module handles
+//! The content comes from [`synod_admin::monitor`], and [`screen`] draws it. This module handles
 //! the keyboard and the terminal, which is restored however the command ends.
 
 mod lanes;
@@ -14,8 +14,8 @@ use clap::Args;
 use jiff::ZonedDateTime;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use synod_admin::monitor::{Dashboard, Monitor};
 use synod_console::{Shutdown, fail};
-use synod_operator::monitor::{Dashboard, Monitor};
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval};

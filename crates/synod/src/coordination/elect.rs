@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
+use synod_admin::text;
 use synod_console::{Shutdown, duration, eprintln, println};
-use synod_operator::text;
 
 use crate::exit::Exit;
 use crate::invocation::Invocation;

@@ -13,9 +13,9 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::Args;
 use rustix::process::Signal;
+use synod_admin::text;
 use synod_client::{Lease, RecipeError, Ticket};
 use synod_console::{duration, eprintln};
-use synod_operator::text;
 use tokio::time::sleep;
 
 use crate::exit::Exit;

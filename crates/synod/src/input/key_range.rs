@@ -2,8 +2,8 @@
 
 use anyhow::ensure;
 use clap::Args;
+use synod_admin::text;
 use synod_client::KeyRange;
-use synod_operator::text;
 
 use crate::exit::Usage;
 

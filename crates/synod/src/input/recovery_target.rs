@@ -4,7 +4,7 @@ use anyhow::bail;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use synod_operator::archive::Moment;
+use synod_backup::archive::Moment;
 use synod_protocol::Revision;
 
 use crate::exit::Usage;

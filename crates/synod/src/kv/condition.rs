@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use clap::Args;
+use synod_admin::text;
 use synod_client::txn::{Action, Comparison, Predicate, StepResult, Txn};
 use synod_client::{Client, Committed, KeyMetadata, KeyRange, KeyValue, Revision};
 use synod_console::eprintln;
-use synod_operator::text;
 
 use crate::exit::Exit;
 

@@ -14,11 +14,11 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::json;
+use synod_admin::text;
+use synod_backup::archive::Moment;
 use synod_client::rights::Access;
 use synod_client::{CallError, Client, Failure, KeyRange, KeyValue, Refusal};
 use synod_console::{eprintln, println};
-use synod_operator::archive::Moment;
-use synod_operator::text;
 use synod_protocol::Revision;
 
 use crate::backup;

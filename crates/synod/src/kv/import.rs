@@ -17,9 +17,9 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use futures::{StreamExt, stream};
+use synod_admin::text;
 use synod_client::{Client, Limits};
 use synod_console::eprintln;
-use synod_operator::text;
 
 use crate::exit::{Exit, Usage};
 use crate::input::utf8;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
-use synod_operator::text;
+use synod_admin::text;
 
 use crate::exit::Exit;
 use crate::invocation::Invocation;

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use anyhow::ensure;
 use clap::Args;
+use synod_admin::text;
+use synod_backup::archive::Moment;
 use synod_client::{KeyRange, KeyValue};
 use synod_console::{eprintln, println};
-use synod_operator::archive::Moment;
-use synod_operator::text;
 
 use crate::backup;
 use crate::exit::Exit;

@@ -7,9 +7,10 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
+use synod_admin::{history, text};
+use synod_backup::archive;
 use synod_client::{Consistency, ReadResult, Record, WatchEvent};
 use synod_console::eprintln;
-use synod_operator::{archive, history, text};
 use synod_protocol::Revision;
 use synod_protocol::message::KeyRange;
 

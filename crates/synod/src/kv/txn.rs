@@ -6,10 +6,10 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
+use synod_admin::text;
 use synod_client::txn::{Action, Comparison, Condition, Predicate, Step, StepResult, Txn};
 use synod_client::{Committed, KeyRange};
 use synod_console::eprintln;
-use synod_operator::text;
 use synod_protocol::Revision;
 
 use crate::exit::{Exit, Usage};

@@ -5,9 +5,9 @@ use std::process::Stdio;
 use anyhow::{Context, bail};
 use clap::Args;
 use serde_json::json;
+use synod_admin::text;
 use synod_client::{KeyRange, WatchEvent};
 use synod_console::eprintln;
-use synod_operator::text;
 use synod_protocol::Revision;
 use tokio::io::AsyncWriteExt;
 

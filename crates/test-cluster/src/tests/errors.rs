@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use synod_admin::membership::{self, Edit, MemberAddress};
 use synod_client::futures::TryStreamExt;
 use synod_client::futures::future::join_all;
 use synod_client::rights::{Access, Actor, RightsChange};
@@ -13,7 +14,6 @@ use synod_client::{
     AcceptorId, CallError, Client, ConnectError, Endpoints, Error, Failure, KeyRange, LearnerId, LeaseId,
     NodeId, Options, Refusal, Revision,
 };
-use synod_operator::membership::{self, Edit, MemberAddress};
 use tokio::time::{sleep, timeout};
 
 use super::{LONG, soon};

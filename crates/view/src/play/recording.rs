@@ -9,7 +9,7 @@ mod elections;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use synod_operator::explain::{LastMinute, MINUTE_US, Outage, RecordedMessage};
+use synod_admin::explain::{LastMinute, MINUTE_US, Outage, RecordedMessage};
 use synod_protocol::trace::explain::{Explanation, explain};
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, NodeId, Slot};

@@ -22,8 +22,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use synod_admin::ScopedCluster;
 use synod_console::println;
-use synod_operator::ScopedCluster;
 use synod_protocol::LearnerId;
 use synod_protocol::message::{LearnerStatus, Status};
 use tokio::time::{Instant, sleep};
@@ -34,7 +34,6 @@ use crate::load::background::BackgroundLoad;
 use crate::process::ProcessKind;
 use crate::system::Service;
 use crate::system::synod::Synod;
-
 use phase::{Phase, Sample};
 
 /// Time between two status requests to a learner.

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+use synod_admin::membership;
+use synod_admin::membership::{Edit, MemberAddress};
 use synod_console::eprintln;
-use synod_operator::membership;
-use synod_operator::membership::{Edit, MemberAddress};
 use synod_protocol::NodeId;
 use tokio::time::Instant;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
+use synod_admin::ScopedCluster;
 use synod_client::{Client, Options};
-use synod_operator::ScopedCluster;
 use synod_protocol::Cluster;
 use synod_protocol::message::Status;
 use tokio::io::AsyncReadExt;

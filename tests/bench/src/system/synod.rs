@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use synod_admin::membership;
 use synod_client::{Client, Options};
-use synod_operator::membership;
 use synod_protocol::message::Status;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId, Rosters};
 use synod_supervisor::local_cluster::{LocalCluster, Ports};

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use synod_backup::recovery::{AcceptorVotes, Ancestry, Base, Choice, compare_states};
 use synod_protocol::command::Record;
 use synod_protocol::{AcceptorId, Ballot, Slot, Value};
-use synod_recovery::{AcceptorVotes, Ancestry, Base, Choice, compare_states};
 use synod_store::{ArchiveLoader, AssumedSessions, Cursor, MemoryStorage, SnapshotReader, StateMachine};
 
 use super::Ledger;

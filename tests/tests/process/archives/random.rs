@@ -13,10 +13,10 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rustix::io::Errno;
 use rustix::process::Signal;
+use synod_backup::archive::{self, Moment};
+use synod_backup::backup::Reader;
 use synod_client::txn::{Action, Txn};
 use synod_client::{AcceptorId, Client, KeyRange, KeyValue, LearnerId, LeaseId, Revision};
-use synod_operator::archive::{self, Moment};
-use synod_operator::backup::Reader;
 use synod_supervisor::resource_usage::ResourceUsage;
 use synod_tests::{DEADLINE, Daemons, command};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -125,9 +125,9 @@ async fn i23_every_revision_comes_back_and_only_what_is_too_old_goes() {
     let new = client(&daemons);
     new.compact(Revision::ZERO).await.unwrap();
     let (base, replay) = archive::recover_to(&directory, Moment::Latest).unwrap();
-    let plan = synod_operator::restore::Plan { replay: Some(replay), ..Default::default() };
+    let plan = synod_backup::restore::Plan { replay: Some(replay), ..Default::default() };
     let hasty = new.with_deadline(Duration::from_secs(1));
-    let mut restore = Box::pin(synod_operator::restore::load(&hasty, base, plan, |_: &str| {}));
+    let mut restore = Box::pin(synod_backup::restore::load(&hasty, base, plan, |_: &str| {}));
     // The restore takes one step at a time, until the first keys are there. Then calls fail.
     while crate::learners::learner(&daemons, LearnerId(1)).await.is_none_or(|it| it.keys == 0) {
         assert!(futures::poll!(&mut restore).is_pending());

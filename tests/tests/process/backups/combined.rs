@@ -7,11 +7,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use synod_admin::membership::Edit;
+use synod_backup::archive::{self, Moment};
+use synod_backup::backup::{self, Reader};
 use synod_client::txn::{Action, Txn};
 use synod_client::{AcceptorId, Client, KeyRange, KeyValue, LearnerId};
-use synod_operator::archive::{self, Moment};
-use synod_operator::backup::{self, Reader};
-use synod_operator::membership::Edit;
 use synod_protocol::ProposerId;
 use synod_tests::{Daemons, command};
 use tokio::io::AsyncReadExt;

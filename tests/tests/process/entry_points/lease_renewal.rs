@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use synod_client::Client;
 use synod_gateway::api::etcdserverpb as api;
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_tests::{DEADLINE, Daemons, command};
 
 use super::calls::Call;

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use synod_client::{Client, Cluster, NodeId, Options, Protection};
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_supervisor::network::{ADMIN_HOST, Conditions, Network};
 use synod_tests::{Block, DEADLINE, Daemons, command};
 
@@ -53,7 +53,7 @@ impl Site {
         for id in site.daemons.cluster.acceptors.keys() {
             site.daemons.wait_for("an acceptor", async |daemons| daemons.status(*id).await).await;
         }
-        synod_operator::bootstrap::form(&Cluster::read(site.file(ADMIN_HOST)).unwrap(), DEADLINE, |_, _| {})
+        synod_admin::bootstrap::form(&Cluster::read(site.file(ADMIN_HOST)).unwrap(), DEADLINE, |_, _| {})
             .await
             .unwrap();
         site.wiring.network.set_admin_links_open(false);

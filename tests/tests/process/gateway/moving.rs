@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use synod_operator::backup::Reader;
+use synod_backup::backup::Reader;
 use synod_tests::{Block, Daemons, command, new_folder};
 
 use super::program::Gateway;
@@ -173,7 +173,7 @@ async fn an_import_logs_in_over_tls_and_goes_on_after_breaks() {
     etcd.ask("auth/user/grant", json!({"user": "root", "role": "root"})).await;
     etcd.ask("auth/enable", json!({})).await;
     let keys = daemons.folder.join("keys");
-    synod_operator::certificates::make(&daemons.cluster, &keys, std::time::SystemTime::now()).unwrap();
+    synod_admin::certificates::make(&daemons.cluster, &keys, std::time::SystemTime::now()).unwrap();
     let [own, authority, client] =
         ["gateway.pem", "ca.pem", "client.pem"].map(|name| keys.join(name).display().to_string());
     let url = format!("https://{}", etcd.address());

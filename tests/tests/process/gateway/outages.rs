@@ -7,7 +7,7 @@ use futures::stream;
 use serde_json::json;
 use synod_gateway::api::etcdserverpb::{PutRequest, WatchRequest, WatchResponse};
 use synod_gateway::api::grpc::health::v1::HealthCheckResponse;
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_protocol::{AcceptorId, LearnerId, ProposerId};
 use synod_tests::{DEADLINE, Daemons};
 use tokio::time::timeout;

@@ -127,7 +127,7 @@ async fn i25_votes_after_an_archive_have_their_outcome_under_the_limit_of_their_
     start(&mut daemons, &[L[0].into()]).await;
     wait_for_floor(&daemons, learner(&daemons, L[0]).await.unwrap().synced.0).await;
     let archived = old.put("archived", "2").await.unwrap().value;
-    let end = || synod_operator::archive::verify(&daemons.folder.join("archive")).ok()?.pop();
+    let end = || synod_backup::archive::verify(&daemons.folder.join("archive")).ok()?.pop();
     daemons.wait_for("the archive", async |_| end().filter(|it| it.end.revision == archived)).await;
     let pid = rustix::process::Pid::from_raw(archiver.id().unwrap().cast_signed()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();

@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use synod_gateway::like_etcd::flag_table::{TABLE, Treatment};
+use synod_server::like_etcd::flag_table::{TABLE, Treatment};
 
 use super::scene::{CA, HOST, HTTPS, LEAF, Scene, showing};
 use super::{Process, until};

@@ -2,7 +2,7 @@
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
 use synod_gateway::api::etcdserverpb::{PutRequest, PutResponse, WatchCreateRequest};
-use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
+use synod_import::etcd_client::{ConnectOptions, EtcdClient};
 
 use super::scene::{HTTPS, Scene, showing};
 

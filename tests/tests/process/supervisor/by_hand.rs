@@ -166,7 +166,7 @@ async fn data_is_corrupted_or_wiped_only_while_the_cluster_can_recover_it() {
         supervisor.control(&format!("corrupt {other}"), 1, refusal).await;
         supervisor.control(&format!("wipe {other}"), 1, refusal).await;
 
-        let scrubbed = synod_operator::scrub(&daemons.cluster, &[victim], |_| {}).await.unwrap();
+        let scrubbed = synod_admin::scrub(&daemons.cluster, &[victim], |_| {}).await.unwrap();
         says(&scrubbed.to_string(), &["repaired"]);
     }
 
@@ -189,6 +189,6 @@ async fn a_scrub_that_takes_longer_than_its_interval_reports_a_result() {
     daemons.client().put("k", vec![7; 500_000]).await.unwrap();
 
     let acceptor = [AcceptorId(1).into()];
-    let scrub = synod_operator::scrub(&daemons.cluster, &acceptor, |_| {});
+    let scrub = synod_admin::scrub(&daemons.cluster, &acceptor, |_| {});
     assert!(timeout(DEADLINE, scrub).await.expect("the scrub never ends").unwrap().is_clean());
 }

@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use synod_client::{Client, KeyValue};
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_supervisor::network::Conditions;
 use synod_tests::DEADLINE;
 use tokio::time::{sleep, timeout};

@@ -12,7 +12,7 @@ use synod_gateway::api::etcdserverpb::range_request::SortOrder;
 use synod_gateway::api::etcdserverpb::request_op::Request;
 use synod_gateway::api::etcdserverpb::response_op::Response;
 use synod_gateway::api::{etcdserverpb as api, v3electionpb as election, v3lockpb as lock};
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 

@@ -2,7 +2,7 @@
 //! `wiring`, which starts them and breaks their links.
 
 use synod_client::{Client, Cluster, NodeId, Protection};
-use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
+use synod_import::etcd_client::{ConnectOptions, EtcdClient};
 use synod_protocol::ClientId;
 
 use super::calls::USERS;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use synod_client::Client;
 use synod_gateway::api::{v3electionpb as election, v3lockpb as lock};
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_tests::DEADLINE;
 use tokio::time::{Instant, timeout};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use synod_operator::backup::{self, Target};
+use synod_backup::backup::{self, Target};
 
 use super::*;
 use crate::gateway::server::Gateway;

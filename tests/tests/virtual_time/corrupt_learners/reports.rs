@@ -1,7 +1,7 @@
 //! `synod status` reports corruption that no scrub has found.
 
-use synod_operator::ScopedCluster;
-use synod_operator::overview;
+use synod_admin::ScopedCluster;
+use synod_admin::overview;
 use synod_protocol::NodeId;
 use synod_tests::DEADLINE;
 

@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use synod_client::KeyRange;
 use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use synod_gateway::api::etcdserverpb::{self as api, WatchCreateRequest, WatchRequest, WatchResponse};
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use tokio::time::{sleep, timeout_at};
 
 use super::calls::{Call, Change};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use synod_client::{Failure, LeaseId, ProposerId, RecipeError};
 use synod_gateway::api::{etcdserverpb as api, v3electionpb as election, v3lockpb as lock};
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_supervisor::network::Conditions;
 use synod_tests::DEADLINE;
 use tokio::time::timeout;

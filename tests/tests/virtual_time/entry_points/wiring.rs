@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use synod_client::{Client, NodeId, Options, Protection};
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_supervisor::network::Conditions;
 use synod_test_cluster::{Link, VirtualCluster};
 
@@ -42,7 +42,7 @@ impl Site {
         let daemons = daemons.serving().await;
         if let Protection::Tls(keys) = &daemons.cluster.protection {
             for user in users {
-                synod_operator::certificates::make_for_user(&daemons.cluster, keys, user, SystemTime::now())
+                synod_admin::certificates::make_for_user(&daemons.cluster, keys, user, SystemTime::now())
                     .unwrap();
             }
         }

@@ -16,8 +16,8 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use sha2::Sha256;
+use synod_backup::backup::Reader;
 use synod_client::rights::{ROOT, RightsChange};
-use synod_operator::backup::Reader;
 
 use crate::json::HASHED;
 use crate::{for_seeds, seed};

@@ -8,7 +8,7 @@ use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use synod_gateway::api::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use synod_gateway::api::v3electionpb::CampaignRequest;
 use synod_gateway::api::v3lockpb::{LockRequest, LockResponse};
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_tests::DEADLINE;
 use tokio::time::{sleep, timeout};
 

@@ -4,11 +4,11 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
+use synod_backup::restore::{Plan, load};
 use synod_client::Revision;
 use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use synod_gateway::api::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use synod_gateway::etcd_client::EtcdClient;
-use synod_operator::restore::{Plan, load};
+use synod_import::etcd_client::EtcdClient;
 use synod_protocol::{AcceptorId, LearnerId};
 use tokio::time::sleep;
 
@@ -76,7 +76,11 @@ fn d9_a_watch_goes_on_from_its_compact_revision_after_a_restore_or_a_recovery() 
         [2, 3].into_iter().for_each(|id| old.kill(AcceptorId(id)));
         sleep(Duration::from_secs(3)).await;
         let rescue = old.folder.join("rescue");
-        synod_recovery::examine(&old.cluster, &[], Default::default()).await.unwrap().save(&rescue).unwrap();
+        synod_backup::recovery::examine(&old.cluster, &[], Default::default())
+            .await
+            .unwrap()
+            .save(&rescue)
+            .unwrap();
 
         // Revision 500 is one of the lost history.
         expect_start(&loaded(&backup, Some(0)).await, &[500, 1, 2, 500]).await;

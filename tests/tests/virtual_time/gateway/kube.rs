@@ -17,7 +17,7 @@ use synod_gateway::api::etcdserverpb::{
     PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse, TxnRequest,
     TxnResponse, WatchCreateRequest,
 };
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_protocol::LearnerId;
 use synod_tests::DEADLINE;
 use tokio::time::timeout;

@@ -8,7 +8,7 @@ use synod_gateway::api::etcdserverpb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RequestOp,
     TxnRequest, TxnResponse,
 };
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_protocol::{AcceptorId, Ballot, LearnerId, ProposerId};
 use synod_tests::DEADLINE;
 use tokio::time::timeout;

@@ -10,7 +10,7 @@ use synod_gateway::api::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_tests::DEADLINE;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -3,7 +3,7 @@
 use synod_gateway::api::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, WatchCreateRequest,
 };
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 
 use super::server::Gateway;
 use crate::{Daemons, for_seeds};

@@ -7,8 +7,8 @@ use std::path::Path;
 use futures::{TryStreamExt, stream};
 use serde_json::json;
 use synod_gateway::api::etcdserverpb::SnapshotResponse;
-use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
 use synod_gateway::{ListenConfig, Server};
+use synod_import::etcd_client::{ConnectOptions, EtcdClient};
 use synod_protocol::ClientId;
 use synod_test_cluster::VirtualCluster;
 

@@ -1,7 +1,7 @@
 //! An import while one of its two stores is away for longer than a call waits.
 
 use synod_gateway::api::etcdserverpb::WatchCreateRequest;
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 use synod_tests::DEADLINE;
 use tokio::time::{sleep, timeout};
 

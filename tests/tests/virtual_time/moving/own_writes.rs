@@ -2,8 +2,8 @@
 
 use std::pin::pin;
 
-use synod_gateway::etcd_client::EtcdClient;
-use synod_gateway::import::Import;
+use synod_import::Import;
+use synod_import::etcd_client::EtcdClient;
 use tokio::time::{sleep, timeout};
 
 use super::{IMPORTER, Move, Running, SECOND, discarding, options, revision};

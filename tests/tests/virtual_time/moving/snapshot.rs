@@ -8,9 +8,9 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use flate2::read::GzEncoder;
 use hyper::Request;
 use serde_json::Value;
+use synod_backup::backup::Reader;
+use synod_backup::restore::{Plan, RestoreError, load};
 use synod_client::rights::{Access, RightsChange};
-use synod_operator::backup::Reader;
-use synod_operator::restore::{Plan, RestoreError, load};
 use synod_protocol::{AcceptorId, LearnerId};
 
 use super::*;
@@ -226,8 +226,12 @@ fn the_last_survivor_gives_a_snapshot_that_says_that_it_is_stale_and_may_be_pack
         };
         let refusal = restore(false).await.expect_err("a stale snapshot needs no flag").to_string();
         assert!(refusal.contains("stale") && refusal.contains("--allow-incomplete"), "{refusal}");
-        let examined =
-            synod_recovery::examine(&site.to.cluster, std::slice::from_ref(&file), Default::default()).await;
+        let examined = synod_backup::recovery::examine(
+            &site.to.cluster,
+            std::slice::from_ref(&file),
+            Default::default(),
+        )
+        .await;
         assert_eq!(examined.expect_err("a recovery needs no flag").to_string(), refusal);
 
         restore(true).await.unwrap();

@@ -17,12 +17,12 @@ mod restart_test;
 
 use std::time::Duration;
 
+use synod_admin::monitor::{Monitor, Severity};
+use synod_admin::status::ProblemKind;
+use synod_admin::{Overview, overview};
 use synod_gateway::ListenConfig;
 use synod_gateway::Server;
 use synod_link::host::{self, Host};
-use synod_operator::monitor::{Monitor, Severity};
-use synod_operator::status::ProblemKind;
-use synod_operator::{Overview, overview};
 use synod_protocol::{AcceptorId, NodeId};
 use tokio::time::{Instant, sleep};
 use tracing::info;
@@ -520,7 +520,7 @@ fn an_old_file_fails_the_check_only_if_it_leads_to_another_cluster_too() {
         host.add_name("s1.test");
         host.spawn(run_server(other.clone(), folder().join("other")));
         sleep(Duration::from_secs(1)).await;
-        synod_operator::bootstrap::form(&other, RECOVERY, |_, _| {}).await.unwrap();
+        synod_admin::bootstrap::form(&other, RECOVERY, |_, _| {}).await.unwrap();
 
         assert!(overview(&old).await.defects().concat().contains("another cluster answers at s1.test"));
         assert_eq!(overview(&fleet.file).await.defects(), [""; 0]);

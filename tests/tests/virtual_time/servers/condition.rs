@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use synod_operator::{current_leader, overview};
+use synod_admin::{current_leader, overview};
 use tokio::time::sleep;
 
 use super::etcds::{Etcd, error_of, found, hosts};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::json;
-use synod_operator::membership::{Edit, reconfigure};
+use synod_admin::membership::{Edit, reconfigure};
 use synod_protocol::LearnerId;
 use tokio::time::sleep;
 

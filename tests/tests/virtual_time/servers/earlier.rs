@@ -70,7 +70,7 @@ fn members_of_an_earlier_release_keep_their_ids_and_change_once_upgraded() {
 
         old[2].restart("");
         old[2].ready().await;
-        synod_operator::upgrade(&cluster, Duration::from_secs(30), |_| {}).await.unwrap();
+        synod_admin::upgrade(&cluster, Duration::from_secs(30), |_| {}).await.unwrap();
         assert_eq!(old[0].change("add", entry).await, "");
         new.join(old);
         new.ready().await;

@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use synod_gateway::composition::Engine;
-use synod_gateway::like_etcd::{self, MemberConfig};
 use synod_protocol::Cluster;
+use synod_server::composition::Engine;
+use synod_server::like_etcd::MemberConfig;
+use synod_server::run_like_etcd;
 use tokio::time::timeout;
 
 use super::machine::Machine;
@@ -126,7 +127,7 @@ impl Etcd {
             variables.insert("SYNOD_ENGINE".into(), "disk".into());
         }
         variables.extend(self.tuning.get().iter().map(|(name, value)| (name.to_string(), value.to_string())));
-        self.run(|stop| like_etcd::run(MemberConfig::read(&arguments, &variables).unwrap(), stop));
+        self.run(|stop| run_like_etcd(MemberConfig::read(&arguments, &variables).unwrap(), stop));
     }
 
     pub(super) fn wipe(&self) {

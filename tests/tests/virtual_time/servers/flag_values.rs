@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use synod_gateway::like_etcd::MemberConfig;
-use synod_gateway::like_etcd::flag_table::{Flags, TABLE, Treatment};
+use synod_server::like_etcd::MemberConfig;
+use synod_server::like_etcd::flag_table::{Flags, TABLE, Treatment};
 use synod_tests::new_folder;
 
 const TLS: &str =

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use synod_admin::ScopedCluster;
+use synod_admin::membership::{Edit, reconfigure};
+use synod_admin::{certificates, current_leader};
 use synod_client::{Client, Endpoints, Options};
-use synod_operator::ScopedCluster;
-use synod_operator::membership::{Edit, reconfigure};
-use synod_operator::{certificates, current_leader};
 use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::{AcceptorId, Cluster, LearnerId, ProposerId};

@@ -9,11 +9,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use synod_daemon::{Failure, Service, Setup};
-use synod_gateway::composition::{self, Engine, RolePlan, ServerPlan, Stop};
 use synod_link::host::{self, Host};
 use synod_proposer::{Config, Proposer};
 use synod_protocol::role::NothingToPersist;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
+use synod_server::composition::{Engine, Stop};
+use synod_server::from_file::{RolePlan, ServerPlan};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
@@ -70,7 +71,7 @@ impl Machine {
 
     /// Kills what runs here, and starts a server.
     pub(super) fn serve(&self, plan: ServerPlan) {
-        self.run(|stop| composition::serve(plan, stop));
+        self.run(|stop| synod_server::run_from_file(plan, stop));
     }
 
     pub(super) fn kill(&self) {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::json;
+use synod_backup::backup::{Target, back_up};
 use synod_link::host;
-use synod_operator::backup::{Target, back_up};
 use synod_protocol::Slot;
 use tokio::time::sleep;
 

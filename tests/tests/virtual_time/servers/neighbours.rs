@@ -18,15 +18,15 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
+use synod_admin::membership::{Edit, MemberAddress, reconfigure};
+use synod_admin::{bootstrap, status};
+use synod_backup::backup::{self, Target};
+use synod_backup::restore::{self, Plan};
 use synod_client::txn::{Action, Comparison, Predicate, Txn};
 use synod_client::{Client, Consistency, Endpoints, KeyRange, Options};
 use synod_gateway::ListenConfig;
 use synod_gateway::Server;
 use synod_link::host::{self, Host};
-use synod_operator::backup::{self, Target};
-use synod_operator::membership::{Edit, MemberAddress, reconfigure};
-use synod_operator::restore::{self, Plan};
-use synod_operator::{bootstrap, status};
 use synod_protocol::{AcceptorId, Cluster};
 use tokio::time::{sleep, timeout};
 
@@ -417,8 +417,9 @@ impl World {
         if self.pool.kind == Kind::LikeEtcd {
             self.pool.start(&Unit { start: Start::Forced, ..new.clone() });
         } else {
-            let rescue =
-                synod_recovery::examine(&self.file(), &[new.directory], Default::default()).await.unwrap();
+            let rescue = synod_backup::recovery::examine(&self.file(), &[new.directory], Default::default())
+                .await
+                .unwrap();
             new = Unit::new(PRODUCTION, survivor, &[survivor], Start::Joiner);
             self.pool.start(&new);
             let file = self.pool.file(PRODUCTION, &[survivor]);

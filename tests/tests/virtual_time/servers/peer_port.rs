@@ -1,11 +1,11 @@
 //! A7: with etcd's flags, the peer port gives an outsider no more than the client ports do.
 
 use std::time::Duration;
-use synod_link::Scope;
-use synod_operator::ScopedCluster;
 
 use serde_json::json;
+use synod_admin::ScopedCluster;
 use synod_client::{Client, Consistency, Options};
+use synod_link::Scope;
 use synod_protocol::member_key::{KeySource, MemberKey};
 use synod_protocol::message::ToLearner;
 use synod_protocol::transport::handshake::Hello;

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use synod_admin::membership::{Edit, reconfigure};
 use synod_link::host;
-use synod_operator::membership::{Edit, reconfigure};
 use synod_protocol::ClusterVersion;
 use tokio::time::sleep;
 

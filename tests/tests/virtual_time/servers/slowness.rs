@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
+use synod_admin::overview;
 use synod_gateway::api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use synod_operator::overview;
 use tokio::time::{sleep, timeout};
 
 use super::condition::leader;

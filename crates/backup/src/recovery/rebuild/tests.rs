@@ -12,8 +12,8 @@ use synod_protocol::{ClusterId, LearnerId};
 use tempfile::TempDir;
 
 use super::*;
-use crate::budget::Budget;
-use crate::votes::tests::acceptor;
+use crate::recovery::budget::Budget;
+use crate::recovery::votes::tests::acceptor;
 
 /// The id of the cluster that is recovered.
 const OWN: u32 = 7;
@@ -265,9 +265,9 @@ async fn a_saved_recovery_is_only_as_certain_as_its_report_says() {
         ["certain    nothing: this backup was saved by a recovery", "2 keys"],
     );
     // Without its facts, the report is read as 0.1.3 reads it.
-    let facts = crate::report_file::read(&path).unwrap();
+    let facts = crate::recovery::report_file::read(&path).unwrap();
     fs::write(&report, text.split_once(" facts 1 ").unwrap().0).unwrap();
-    assert_eq!(crate::report_file::read(&path).unwrap(), facts);
+    assert_eq!(crate::recovery::report_file::read(&path).unwrap(), facts);
 
     fs::write(&report, text.replace(" facts 1 ", " facts 2 ")).unwrap();
     let refusal = paths::read_states(&mut Scene::new().survivors, std::slice::from_ref(&path));

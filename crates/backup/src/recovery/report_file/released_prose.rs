@@ -7,7 +7,7 @@
 use synod_protocol::{ClusterId, Predecessors, Slot};
 
 use super::Facts;
-use crate::conclusion::{Conclusion, Kind};
+use crate::recovery::conclusion::{Conclusion, Kind};
 
 const NOTHING_MISSING: &str = "nothing: a quorum of the acceptors has survived";
 

@@ -3,7 +3,7 @@
 use synod_protocol::Slot;
 
 use super::*;
-use crate::conclusion::Kind;
+use crate::recovery::conclusion::Kind;
 
 /// What release 0.1.3 has saved from its own data in `tests/released`.
 const RELEASED: &str = include_str!("0.1.3.report");

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
+use synod_admin::snapshot::{GatewayFacts, StateAtSlot};
 use synod_client::Consistency;
 use synod_client::rights::{EtcdPassword, Rights, Secret};
-use synod_operator::backup::{GatewayFacts, StateAtSlot};
 use synod_protocol::{LeaseId, Revision, wire};
 use tracing::warn;
 

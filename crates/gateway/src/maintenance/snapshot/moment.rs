@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use synod_admin::snapshot::{StateAtSlot, StateFetch, StateFetchError};
 use synod_client::{CallError, Consistency, Failure, KeyValue, List};
-use synod_operator::backup::{StateAtSlot, StateFetch, StateFetchError};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 

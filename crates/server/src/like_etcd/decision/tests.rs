@@ -1,10 +1,10 @@
 //! Every content of a data directory, beside every load, with every kind of flags.
 
 use anyhow::anyhow;
+use synod_gateway::member_list::MemberList;
 use synod_protocol::ClusterId;
 
 use super::*;
-use crate::member_list::MemberList;
 
 /// The decisions without a load. `lost` is a forced start that has found no quorum.
 const TABLE: &str = "

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::{FutureExt, LocalBoxFuture, join_all};
-use synod_operator::ScopedCluster;
+use synod_admin::ScopedCluster;
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{Cluster, NodeId, Slot};
 use tokio::sync::{mpsc, oneshot};

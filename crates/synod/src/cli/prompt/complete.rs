@@ -8,8 +8,8 @@ use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
 use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
+use synod_admin::text;
 use synod_client::{Client, KeyRange};
-use synod_operator::text;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 

@@ -77,7 +77,7 @@ pub(super) fn plain_beginning(key: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use synod_operator::text;
+    use synod_admin::text;
 
     use super::*;
 

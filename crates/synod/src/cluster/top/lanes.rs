@@ -5,7 +5,7 @@
 
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Span;
-use synod_operator::monitor::{self, Activity, Dashboard, Lane, Role};
+use synod_admin::monitor::{self, Activity, Dashboard, Lane, Role};
 
 /// Blue, orange and violet, in turn: neighbours differ for the colour-blind too, and all can be
 /// read on dark and on light.

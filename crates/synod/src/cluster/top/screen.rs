@@ -10,8 +10,8 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Paragraph, Wrap};
-use synod_operator::monitor::{Activity, ClusterEvent, Dashboard, Lane, Role, Severity, format_milliseconds};
-use synod_operator::status::format_thousands;
+use synod_admin::monitor::{Activity, ClusterEvent, Dashboard, Lane, Role, Severity, format_milliseconds};
+use synod_admin::status::format_thousands;
 
 use super::lanes::{self, Paint, SLOTS};
 
@@ -193,7 +193,7 @@ fn line(
 
 /// What a process did at a moment.
 fn activity_at(lane: &Lane, back_ms: u64) -> String {
-    let at = |span: &&synod_operator::monitor::Span| span.from_ms + SIMULTANEOUS_MS >= back_ms;
+    let at = |span: &&synod_admin::monitor::Span| span.from_ms + SIMULTANEOUS_MS >= back_ms;
     let Some(span) = lane.spans.iter().take_while(at).last() else { return "not known".into() };
     let ballot = span.ballot.as_deref().unwrap_or_default();
     match (span.doing, lane.role) {

@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::ValueEnum;
 use serde_json::{Deserializer, Value};
-use synod_operator::text;
+use synod_admin::text;
 use synod_protocol::Revision;
 
 /// The program that wrote an export.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use synod_operator::explain::{LastMinute, RecordedMessage};
+use synod_admin::explain::{LastMinute, RecordedMessage};
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, NodeId};
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
 use serde::Serialize;
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 
 use super::requests::{Request, put};
 use crate::process::{Process, ProcessKind, Usage, free_ports};

@@ -13,7 +13,7 @@ use synod_gateway::api::etcdserverpb::{
     TxnResponse, WatchCreateRequest,
 };
 use synod_gateway::api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use synod_gateway::etcd_client::EtcdClient;
+use synod_import::etcd_client::EtcdClient;
 
 /// A unary gRPC request, which has one response.
 pub(super) trait Request: Message + Sized + 'static {

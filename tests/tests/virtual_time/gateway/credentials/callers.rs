@@ -71,7 +71,7 @@ impl Callers {
         self.connections.clear();
         self.gateways.drain(..count);
         // Its requests to the learners must not displace the signing keys.
-        synod_operator::status::status(&self.daemons.cluster).await;
+        synod_admin::status::status(&self.daemons.cluster).await;
         self.start_gateways().await;
     }
 

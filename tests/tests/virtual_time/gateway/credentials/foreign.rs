@@ -5,7 +5,7 @@ use std::fs;
 use std::time::SystemTime;
 
 use serde_json::json;
-use synod_operator::certificates;
+use synod_admin::certificates;
 use synod_protocol::Cluster;
 
 use super::callers::{Callers, PASSWORD, USERS, key};

@@ -8,7 +8,7 @@ use serde_json::json;
 use synod_client::Consistency;
 use synod_client::rights::{ROOT, RightsChange};
 use synod_gateway::api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
+use synod_import::etcd_client::{ConnectOptions, EtcdClient};
 use synod_tests::DEADLINE;
 
 use super::callers::{Callers, OPERATOR, PASSWORD, USERS, key};

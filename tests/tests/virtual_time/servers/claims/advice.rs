@@ -1,6 +1,6 @@
 //! Follows the advice that `synod status` gives about lost data and a lost quorum.
 
-use synod_operator::membership::{Edit, reconfigure};
+use synod_admin::membership::{Edit, reconfigure};
 
 use super::*;
 
@@ -75,7 +75,7 @@ fn the_advised_recovery_rescues_a_cluster_that_has_lost_most_disks() {
         let text = status_text(&fleet).await;
         assert!(text.contains("`synod admin recover`") && !text.contains("--replace"), "{text}");
 
-        let rescue = synod_recovery::examine(&fleet.file, &[], Default::default()).await.unwrap();
+        let rescue = synod_backup::recovery::examine(&fleet.file, &[], Default::default()).await.unwrap();
         fleet.indices().for_each(|index| fleet.kill(index));
         for index in fleet.indices().filter(|index| fleet.directory(*index).exists()) {
             std::fs::remove_dir_all(fleet.directory(index)).unwrap();

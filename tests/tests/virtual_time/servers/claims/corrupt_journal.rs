@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use synod_operator::scrub;
+use synod_admin::scrub;
 
 use super::*;
 

@@ -37,7 +37,7 @@ fn issued_by(authority: &str) -> PathBuf {
 /// Makes two sets of certificates for `cluster`, from the old CA and from the new one.
 pub(super) fn make_authorities(cluster: &Cluster) {
     for authority in ["old", "new"] {
-        synod_operator::certificates::make(cluster, &issued_by(authority), SystemTime::now()).unwrap();
+        synod_admin::certificates::make(cluster, &issued_by(authority), SystemTime::now()).unwrap();
     }
 }
 

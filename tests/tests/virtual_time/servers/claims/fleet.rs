@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use clap::Parser;
 use futures::FutureExt;
+use synod_admin::membership::{Edit, MemberAddress, current_cluster, reconfigure};
 use synod_client::{Client, Options};
 use synod_daemon::{Arguments, RoleKind};
-use synod_gateway::composition::{
-    Directories, Engine, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan, serve_found_roles,
-};
 use synod_link::host;
-use synod_operator::membership::{Edit, MemberAddress, current_cluster, reconfigure};
 use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::{Cluster, NodeId};
+use synod_server::composition::Engine;
+use synod_server::from_file::{Directories, HostRoles, RoleFinder, Selection, ServerFlags, ServerPlan};
 
 use super::files;
 use crate::parameters::Engines;
@@ -123,7 +122,7 @@ impl Fleet {
         } else {
             self.start_stopped();
             tokio::time::sleep(Duration::from_millis(100)).await;
-            synod_operator::bootstrap::form(&self.file, DEADLINE, |_, _| {}).await.unwrap();
+            synod_admin::bootstrap::form(&self.file, DEADLINE, |_, _| {}).await.unwrap();
         }
         self
     }
@@ -342,5 +341,5 @@ pub(super) async fn run_server(file: Cluster, data: PathBuf) -> anyhow::Result<(
     let plan = move |HostRoles { roles, gateway }| {
         Ok(ServerPlan { is_new_cluster: false, ..server_plan(file.clone(), roles, Engine::Memory, gateway) })
     };
-    serve_found_roles(finder, plan, std::future::pending().boxed()).await
+    synod_server::run_found_roles(finder, Box::new(plan), std::future::pending().boxed()).await
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use synod_admin::bootstrap;
+use synod_admin::membership::discover;
 use synod_client::{Client, KeyRange, Options};
 use synod_gateway::ListenConfig;
 use synod_gateway::Server;
 use synod_link::host::{self, Host};
-use synod_operator::bootstrap;
-use synod_operator::membership::discover;
 use tokio::time::{sleep, timeout};
 
 use super::applications::{Applications, BOUND, NEWS, endpoints_of, on, watch_news};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
+use synod_admin::bootstrap;
+use synod_backup::restore::{self, Plan, RestoreError};
 use synod_client::{Client, KeyRange, Options, Revision};
-use synod_operator::bootstrap;
-use synod_operator::restore::{self, Plan, RestoreError};
 use tokio::time::{sleep, timeout};
 
 use super::applications::{BOUND, NEWS, watch_news};
@@ -107,7 +107,7 @@ impl World {
                 self.start_over(PRODUCTION, &hosts, Start::Joiner);
                 self.start_members().await;
                 let rescue =
-                    synod_recovery::examine(&self.file(), &[backup.into()], Default::default()).await;
+                    synod_backup::recovery::examine(&self.file(), &[backup.into()], Default::default()).await;
                 rescue.unwrap().restore(&self.operator(), |_| {}).await.unwrap();
                 self.rename().await;
             }

@@ -8,12 +8,14 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{join_all, pending};
 use serde_json::Value;
-use synod_gateway::composition::{Engine, RolePlan, ServerPlan};
-use synod_gateway::like_etcd::{self, MemberConfig};
 use synod_link::Listener;
 use synod_link::host::{self, Host};
 use synod_protocol::cluster::Protection;
 use synod_protocol::{Cluster, NodeId};
+use synod_server::composition::Engine;
+use synod_server::from_file::{RolePlan, ServerPlan};
+use synod_server::like_etcd::MemberConfig;
+use synod_server::run_like_etcd;
 use tokio::time::timeout;
 
 use super::keys;
@@ -147,7 +149,7 @@ impl Pool {
                 let shielded = self.shielded.get(&on).map(|it| it.host.clone());
                 machine.run(|_| run_daemons(cluster, roles, engine, shielded).boxed());
             }
-            Kind::LikeEtcd => machine.run(|stop| like_etcd::run(self.etcd_flags(unit, engine), stop)),
+            Kind::LikeEtcd => machine.run(|stop| run_like_etcd(self.etcd_flags(unit, engine), stop)),
             Kind::Servers => {
                 let gateway = self.has_gateways().then(|| self.address(on, 2379));
                 let plan = server_plan(cluster, roles, engine, gateway);

@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use rand::seq::SliceRandom;
 use serde_json::json;
+use synod_admin::membership::HostReplacement;
+use synod_backup::backup::{self, Target};
+use synod_backup::restore::{self, Plan};
 use synod_client::{Client, Options};
 use synod_link::host::{self, Host};
-use synod_operator::backup::{self, Target};
-use synod_operator::membership::HostReplacement;
-use synod_operator::restore::{self, Plan};
 use synod_protocol::Cluster;
 use tokio::time::{sleep, timeout};
 
@@ -185,8 +185,9 @@ impl World {
             }
         } else {
             let file = self.file();
-            let rescue =
-                synod_recovery::examine(&file, &[survivor.directory], Default::default()).await.unwrap();
+            let rescue = synod_backup::recovery::examine(&file, &[survivor.directory], Default::default())
+                .await
+                .unwrap();
             self.start_members().await;
             rescue.restore(&self.operator(), |_| {}).await.unwrap();
             self.rename().await;

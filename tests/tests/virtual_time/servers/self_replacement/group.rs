@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
+use synod_admin::membership::{Edit, MemberAddress, discover, reconfigure};
 use synod_client::{Client, Options};
-use synod_gateway::composition::ServerPlan;
 use synod_link::host;
-use synod_operator::membership::{Edit, MemberAddress, discover, reconfigure};
 use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::{AcceptorId, Cluster, ClusterVersion, DiskId, NodeId};
+use synod_server::from_file::ServerPlan;
 use tokio::time::sleep;
 
 use crate::parameters::Engines;

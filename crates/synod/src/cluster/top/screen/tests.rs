@@ -3,7 +3,7 @@
 use jiff::civil::time;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
-use synod_operator::monitor::{Ballot, ClusterEvent, Column, Span, Throughput, Verdict};
+use synod_admin::monitor::{Ballot, ClusterEvent, Column, Span, Throughput, Verdict};
 
 use super::*;
 
