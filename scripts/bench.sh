@@ -5,10 +5,7 @@
 #   scripts/bench.sh --against etcd      the same, with etcd (from PATH) in the same rounds, and ratios
 #   scripts/bench.sh --against etcd --gateway     Synod's callers speak etcd's protocol too
 #   scripts/bench.sh --against tls        what encrypted connections cost
-#   scripts/bench.sh --against bare       beside a pipeline that only sends and syncs the same bytes
-#   scripts/bench.sh --against DIR       is this build as fast as that of another checkout? Both are built, and take turns with a second copy of this one
 #   scripts/bench.sh --case puts --in-flight 1024 --value-bytes 256 --acceptors 5 --json     one case, one JSON object
-#   scripts/bench.sh --growth            aged, or with something lost, beside a fresh cluster; also --overload, --gap, --join, --members, --large, --greedy
 #   scripts/bench.sh --costs [SHAPES]    the server's CPU time for 30 shapes of requests at two sizes, beside etcd (from PATH)
 #   scripts/bench.sh --help              everything else
 set -euo pipefail
@@ -17,7 +14,6 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
 programs=(synod-acceptor synod-proposer synod-learner synod-bench)
 if [[ " $* " == *" --count "* ]]; then programs+=(synod-rounds); else programs+=(synod-gateway); fi
-if [[ " $* " == *" --large "* ]]; then programs+=(synod); fi
 if [[ " $* " == *" --costs"* ]]; then programs=(synod-bench synod-server); fi
 bin=$("$root/scripts/build.sh" release "${programs[@]}")
 exec "$bin/synod-bench" "$@"

@@ -7,7 +7,7 @@ use serde::Serialize;
 /// The kind of request that a case sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum RequestKind {
+pub(crate) enum RequestKind {
     /// Puts of random keys.
     Puts,
     /// Linearizable gets of random keys that exist.
@@ -23,7 +23,7 @@ pub enum RequestKind {
 /// Where learners keep the keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Engine {
+pub(crate) enum Engine {
     /// Memory, with checkpoints on disk.
     Memory,
     /// Disk, with a cache.
@@ -32,7 +32,7 @@ pub enum Engine {
 
 impl Engine {
     /// Its name for a learner's `--engine`.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Engine::Memory => "memory",
             Engine::Disk => "disk",
@@ -42,23 +42,23 @@ impl Engine {
 
 /// The processes of a cluster. etcd gets as many members as there are acceptors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Topology {
+pub(crate) struct Topology {
     /// Number of acceptors.
-    pub acceptors: usize,
+    pub(crate) acceptors: usize,
     /// Number of proposers.
-    pub proposers: usize,
+    pub(crate) proposers: usize,
     /// Number of learners.
-    pub learners: usize,
+    pub(crate) learners: usize,
     /// Where the learners keep the keys.
-    pub engine: Engine,
+    pub(crate) engine: Engine,
     /// Whether connections are encrypted.
-    pub encrypted: bool,
+    pub(crate) encrypted: bool,
 }
 
 impl Topology {
     /// The usual topology for so many acceptors: two proposers and two learners with up to three
     /// acceptors, and otherwise three of each. `learners` overrides the number of learners.
-    pub fn new(acceptors: usize, learners: Option<usize>, engine: Engine) -> Topology {
+    pub(crate) fn new(acceptors: usize, learners: Option<usize>, engine: Engine) -> Topology {
         let few = if acceptors <= 3 { 2 } else { 3 };
         Topology { acceptors, proposers: few, learners: learners.unwrap_or(few), engine, encrypted: false }
     }
@@ -66,16 +66,16 @@ impl Topology {
 
 /// One benchmark case: a load on a topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Case {
+pub(crate) struct Case {
     /// The kind of request.
-    pub case: RequestKind,
+    pub(crate) case: RequestKind,
     /// Number of closed-loop clients: each sends its next request when the previous one has ended.
-    pub in_flight: usize,
+    pub(crate) in_flight: usize,
     /// Bytes per value. Keys have 16 bytes.
-    pub value_bytes: usize,
+    pub(crate) value_bytes: usize,
     /// Number of keys.
-    pub keys: usize,
+    pub(crate) keys: usize,
     /// The topology.
     #[serde(flatten)]
-    pub shape: Topology,
+    pub(crate) shape: Topology,
 }

@@ -5,9 +5,6 @@
 //! the next calls of all callers that were just answered. The load shares its cores with the
 //! measured system, so each call reads the clock only once.
 
-pub mod background;
-pub mod idle_sessions;
-
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::case::{Case, RequestKind};
-pub use crate::system::Service;
+use crate::system::Service;
 
 /// The upper bound of the latency histogram, in microseconds.
 pub(crate) const MAX_LATENCY_US: u64 = 600_000_000;
@@ -32,17 +29,17 @@ const FILL_CONCURRENCY: usize = 512;
 
 /// The result of a load.
 #[derive(Clone, Debug)]
-pub struct Measurement {
+pub(crate) struct Measurement {
     /// Calls answered in the measured time.
-    pub ok: u64,
+    pub(crate) ok: u64,
     /// Calls that failed or have an unknown outcome, since the beginning.
-    pub failed: u64,
+    pub(crate) failed: u64,
     /// Why the first of these calls failed.
-    pub first_failure: Option<String>,
+    pub(crate) first_failure: Option<String>,
     /// Length of the measured time.
-    pub elapsed: Duration,
+    pub(crate) elapsed: Duration,
     /// Latency of each call, in microseconds.
-    pub latencies: Histogram<u64>,
+    pub(crate) latencies: Histogram<u64>,
 }
 
 /// The 16 bytes of a key.
@@ -70,7 +67,7 @@ pub(crate) fn value(random: &mut SmallRng, bytes: usize) -> Bytes {
 ///
 /// # Errors
 /// If a put fails.
-pub async fn fill(services: &[Service], keys: usize, value_bytes: usize) -> Result<()> {
+pub(crate) async fn fill(services: &[Service], keys: usize, value_bytes: usize) -> Result<()> {
     let next = Rc::new(RefCell::new(0..keys));
     let fill = |filler: usize| {
         let (service, next) = (services[filler % services.len()].clone(), Rc::clone(&next));
@@ -97,7 +94,7 @@ struct Recorder {
 ///
 /// # Errors
 /// If no call was answered.
-pub async fn run(
+pub(crate) async fn run(
     services: &[Service],
     case: &Case,
     warm_up: Duration,

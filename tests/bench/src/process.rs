@@ -4,18 +4,18 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Write;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
+use procfs_core::FromRead;
+use procfs_core::process::{Stat, Status};
 use synod_supervisor::local_cluster::OwnedProcess;
 
 /// The kind of a process in the system under test. Costs are reported for each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ProcessKind {
+pub(crate) enum ProcessKind {
     /// Votes on values.
     Acceptor,
     /// Puts commands in order.
@@ -32,7 +32,7 @@ pub enum ProcessKind {
 
 impl ProcessKind {
     /// Its name in a result.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             ProcessKind::Acceptor => "acceptors",
             ProcessKind::Proposer => "proposers",
@@ -46,11 +46,11 @@ impl ProcessKind {
 
 /// A process of the system under test. Dropping this kills it.
 #[derive(Debug)]
-pub struct Process {
+pub(crate) struct Process {
     /// The kind of process.
-    pub part: ProcessKind,
+    pub(crate) part: ProcessKind,
     /// Its number among the processes of its kind.
-    pub id: usize,
+    pub(crate) id: usize,
     child: OwnedProcess,
 }
 
@@ -59,7 +59,7 @@ impl Process {
     ///
     /// # Errors
     /// If it can't be started.
-    pub fn start(kind: ProcessKind, id: usize, mut command: Command, log: &Path) -> Result<Process> {
+    pub(crate) fn start(kind: ProcessKind, id: usize, mut command: Command, log: &Path) -> Result<Process> {
         let file = File::create(log).with_context(|| format!("cannot write {}", log.display()))?;
         command.stdin(Stdio::piped()).stdout(file.try_clone()?).stderr(file);
         Process::spawn(kind, id, command)
@@ -73,70 +73,43 @@ impl Process {
     }
 
     /// Its process id.
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.pid()
     }
 
-    /// The process's peak RSS, in bytes.
-    pub(crate) fn peak_rss_bytes(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
-        let kib =
-            status.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
-        kib.unwrap_or(0_u64) << 10
-    }
-
     /// Whether it has ended by itself.
-    pub fn has_ended(&mut self) -> bool {
+    pub(crate) fn has_ended(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(Some(_)))
-    }
-
-    /// Pauses the process until [`Process::resume`]. Does nothing if it has exited.
-    pub fn pause(&self) {
-        self.child.pause();
-    }
-
-    /// Resumes the process.
-    pub fn resume(&self) {
-        self.child.resume();
-    }
-
-    /// Waits up to `timeout` for the process to exit by itself. Returns whether it did.
-    pub(crate) async fn exits_within(&mut self, timeout: Duration) -> bool {
-        matches!(self.child.wait(timeout).await, Ok(Some(_)))
     }
 }
 
 /// Resources that a process has used since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub(crate) struct Usage {
     /// CPU time in microseconds, with the resolution of the kernel's tick.
-    pub cpu_us: u64,
+    pub(crate) cpu_us: u64,
     /// Current RSS, in bytes.
-    pub resident_bytes: u64,
+    pub(crate) resident_bytes: u64,
     /// Voluntary context switches: how often one of its threads waited for messages, the disk, or
     /// another thread.
-    pub waits: u64,
+    pub(crate) waits: u64,
 }
 
 impl Usage {
     /// The usage of process `pid`. Numbers that can't be read are 0.
-    pub fn of(pid: u32) -> Usage {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // The name, in parentheses, may contain anything. The fields after it are numbers.
-        let fields: Vec<&str> =
-            stat.rsplit_once(')').map_or_else(Vec::new, |(_, rest)| rest.split_whitespace().collect());
-        let field = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
+    pub(crate) fn of(pid: u32) -> Usage {
+        let Ok(stat) = Stat::from_file(format!("/proc/{pid}/stat")) else { return Usage::default() };
         let tick_us = 1_000_000 / rustix::param::clock_ticks_per_second().max(1);
         let page = rustix::param::page_size() as u64;
         Usage {
-            cpu_us: (field(11) + field(12)) * tick_us,
-            resident_bytes: field(21) * page,
+            cpu_us: (stat.utime + stat.stime) * tick_us,
+            resident_bytes: stat.rss * page,
             waits: waits(pid),
         }
     }
 
     /// The usage since `before`. Memory is as it is now.
-    pub fn since(self, before: Usage) -> Usage {
+    pub(crate) fn since(self, before: Usage) -> Usage {
         Usage {
             cpu_us: self.cpu_us.saturating_sub(before.cpu_us),
             resident_bytes: self.resident_bytes,
@@ -145,7 +118,7 @@ impl Usage {
     }
 
     /// The sum of both.
-    pub fn plus(self, other: Usage) -> Usage {
+    pub(crate) fn plus(self, other: Usage) -> Usage {
         Usage {
             cpu_us: self.cpu_us + other.cpu_us,
             resident_bytes: self.resident_bytes + other.resident_bytes,
@@ -167,36 +140,19 @@ pub(crate) fn usage_by_kind(processes: &[Process]) -> BTreeMap<ProcessKind, Usag
 
 /// The voluntary context switches of all threads that are still running.
 fn waits(pid: u32) -> u64 {
-    let Ok(threads) = std::fs::read_dir(format!("/proc/{pid}/task")) else { return 0 };
-    let of = |status: String| -> Option<u64> {
-        let line = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
-        line?.trim().parse().ok()
-    };
-    let threads = threads.flatten();
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     threads
-        .filter_map(|thread| of(std::fs::read_to_string(thread.path().join("status")).unwrap_or_default()))
+        .filter_map(|thread| Status::from_file(thread.path().join("status")).ok()?.voluntary_ctxt_switches)
         .sum()
 }
 
-/// Bytes that a disk has read and written since the machine's start, for all processes. (The
+/// The bytes that all processes have written to the disk of `path` since the machine's start. (The
 /// kernel's numbers for one process count whole pages in memory: many times what reaches the disk.)
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DiskUsage {
-    /// Bytes read.
-    pub read_bytes: u64,
-    /// Bytes written.
-    pub written_bytes: u64,
-}
-
-impl DiskUsage {
-    /// The usage of the disk that holds `path`; `None` if the kernel doesn't report it.
-    pub(crate) fn of(path: &Path) -> Option<DiskUsage> {
-        let device = rustix::fs::stat(path).ok()?.st_dev;
-        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-        let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
-        let sectors = |at: usize| stat.split_whitespace().nth(at)?.parse::<u64>().ok();
-        Some(DiskUsage { read_bytes: sectors(2)? * 512, written_bytes: sectors(6)? * 512 })
-    }
+pub(crate) fn disk_written_bytes(path: &Path) -> Option<u64> {
+    let device = rustix::fs::stat(path).ok()?.st_dev;
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
+    Some(stat.split_whitespace().nth(6)?.parse::<u64>().ok()? * 512)
 }
 
 /// `count` ephemeral loopback ports that are free at this moment. They aren't claimed, so use them
@@ -210,15 +166,6 @@ pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
         .collect::<std::io::Result<_>>()
         .context("no free ports on 127.0.0.1")?;
     listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
-}
-
-/// Writes a file.
-///
-/// # Errors
-/// If it can't be written.
-pub fn write_file(path: &Path, text: &str) -> Result<()> {
-    let written = File::create(path).and_then(|mut file| file.write_all(text.as_bytes()));
-    written.with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -7,51 +7,45 @@ use serde::Serialize;
 use crate::case::Case;
 use crate::load::Measurement;
 use crate::process::{ProcessKind, Usage};
-use crate::syscalls::SyscallCounts;
 
 /// The result of one case on one system.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// `synod`, or `etcd` with its version.
-    pub system: String,
+    pub(crate) system: String,
     /// The load.
     #[serde(flatten)]
-    pub case: Case,
+    pub(crate) case: Case,
     /// Number of rounds. Each number below is their median.
-    pub rounds: usize,
+    pub(crate) rounds: usize,
     /// Calls answered per second.
-    pub ops_per_s: f64,
+    pub(crate) ops_per_s: f64,
     /// Lowest and highest rate of a round.
-    pub ops_per_s_range: (f64, f64),
+    pub(crate) ops_per_s_range: (f64, f64),
     /// Median latency, in microseconds.
-    pub p50_us: f64,
+    pub(crate) p50_us: f64,
     /// 99th percentile of the latency, in microseconds.
-    pub p99_us: f64,
+    pub(crate) p99_us: f64,
     /// 99.9th percentile of the latency, in microseconds.
-    pub p999_us: f64,
+    pub(crate) p999_us: f64,
     /// CPU time of all server processes per call, in microseconds.
-    pub cpu_us_per_op: f64,
+    pub(crate) cpu_us_per_op: f64,
     /// CPU time per call for each kind of process, including the load generator.
-    pub cpu_us_per_op_by_part: BTreeMap<&'static str, f64>,
+    pub(crate) cpu_us_per_op_by_part: BTreeMap<&'static str, f64>,
     /// RSS of all server processes at the end, in MiB.
-    pub rss_mib: f64,
+    pub(crate) rss_mib: f64,
     /// Bytes written to the disk per call, by any process on this machine; absent if the kernel
     /// doesn't report them.
-    pub disk_bytes_per_op: Option<f64>,
+    pub(crate) disk_bytes_per_op: Option<f64>,
     /// Voluntary context switches of server processes per call. Each is at least one system call.
-    pub waits_per_op: f64,
-    /// System calls of server processes per call, if they were counted. They are counted in a round
-    /// of their own, since that slows the processes.
-    pub system_calls_per_op: Option<f64>,
-    /// System calls per call that sync a file.
-    pub syncs_per_op: Option<f64>,
+    pub(crate) waits_per_op: f64,
     /// Calls that failed or whose outcome is unknown.
-    pub failed: u64,
+    pub(crate) failed: u64,
 }
 
 impl Outcome {
     /// The outcome of one round.
-    pub fn of(
+    pub(crate) fn of(
         system: &str,
         case: Case,
         measured: &Measurement,
@@ -80,8 +74,6 @@ impl Outcome {
             rss_mib: servers.resident_bytes as f64 / f64::from(1 << 20),
             disk_bytes_per_op: disk_bytes.map(|bytes| bytes as f64 / ok),
             waits_per_op: servers.waits as f64 / ok,
-            system_calls_per_op: None,
-            syncs_per_op: None,
             failed: measured.failed,
         }
     }
@@ -113,31 +105,19 @@ impl Outcome {
                 .collect::<Option<Vec<f64>>>()
                 .map(median),
             waits_per_op: of(|round| round.waits_per_op),
-            system_calls_per_op: None,
-            syncs_per_op: None,
             failed: rounds.iter().map(|round| round.failed).sum(),
         })
     }
 
-    /// Adds the system calls counted while `answered` calls were answered.
-    pub(crate) fn add_syscalls(&mut self, counted: SyscallCounts, answered: f64) {
-        self.system_calls_per_op = Some(counted.all as f64 / answered);
-        self.syncs_per_op = Some(counted.syncs as f64 / answered);
-    }
-
     /// The costs of a call as text, printed below its row.
-    pub fn costs(&self) -> String {
+    pub(crate) fn costs(&self) -> String {
         let kinds: Vec<String> =
             self.cpu_us_per_op_by_part.iter().map(|(kind, us)| format!("{kind} {us:.2}")).collect();
-        let calls = self.system_calls_per_op.zip(self.syncs_per_op);
-        let calls = calls.map_or_else(String::new, |(calls, syncs)| {
-            format!(", system calls {calls:.2}, syncs {syncs:.3}")
-        });
-        format!("{:<12} cpu us/op: {}; waits/op {:.2}{calls}", "  costs", kinds.join(", "), self.waits_per_op)
+        format!("{:<12} cpu us/op: {}; waits/op {:.2}", "  costs", kinds.join(", "), self.waits_per_op)
     }
 
     /// The header of a table of [`Outcome::row`]s.
-    pub fn header() -> String {
+    pub(crate) fn header() -> String {
         format!(
             "{:<12} {:<5} {:>9} {:>7}  {:<14} {:>10} {:>21} {:>9} {:>9} {:>10} {:>8} {:>9} {:>6}",
             "system",
@@ -157,7 +137,7 @@ impl Outcome {
     }
 
     /// One line of a table.
-    pub fn row(&self) -> String {
+    pub(crate) fn row(&self) -> String {
         let Case { case, in_flight, value_bytes, shape, .. } = self.case;
         let processes = if !self.system.starts_with("etcd") {
             format!("{}a {}p {}l", shape.acceptors, shape.proposers, shape.learners)
@@ -182,7 +162,7 @@ impl Outcome {
 }
 
 /// Compares our result with another, as text: by what factor ours differs.
-pub fn ratios(ours: &Outcome, theirs: &Outcome) -> String {
+pub(crate) fn ratios(ours: &Outcome, theirs: &Outcome) -> String {
     format!(
         "{:<12} ops/s x{:.2}, p50 x{:.2}, p99 x{:.2}, cpu/op x{:.3}, memory x{:.2}",
         "  ratio",

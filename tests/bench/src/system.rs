@@ -1,15 +1,13 @@
 //! The systems under test, and the common interface through which a load sends them requests.
 
-pub mod bare;
-pub mod etcd;
-pub mod synod;
+pub(crate) mod etcd;
+pub(crate) mod synod;
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use synod_client::txn::{Action, Comparison, Predicate, Txn};
 use synod_client::{Client, KeyRange};
 
-use bare::Bare;
 use etcd::Connection;
 
 /// The maximum number of keys that one list request returns.
@@ -17,13 +15,11 @@ const LIST_LIMIT: u64 = 100;
 
 /// One connection or session with a measured system.
 #[derive(Clone, Debug)]
-pub enum Service {
+pub(crate) enum Service {
     /// A session with a Synod cluster.
     Synod(Client),
     /// A connection that uses etcd's API, to etcd or to a Synod gateway.
     Etcd(Connection),
-    /// A client of the *bare pipeline*, a mock system that only sends and syncs the bytes of puts.
-    Bare(Bare),
 }
 
 impl Service {
@@ -31,7 +27,6 @@ impl Service {
         match self {
             Service::Synod(client) => client.put(key, value).await.map(|_| ()).map_err(Into::into),
             Service::Etcd(connection) => connection.put(key, value).await,
-            Service::Bare(bare) => bare.put(key, value).await,
         }
     }
 
@@ -59,7 +54,6 @@ impl Service {
         match self {
             Service::Synod(client) => Ok(client.get(key).await?.value),
             Service::Etcd(connection) => connection.get(key).await,
-            Service::Bare(_) => bail!("--against bare supports only puts"),
         }
     }
 }

@@ -43,26 +43,26 @@ const FORMATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The cost of one request in one role.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Count {
+pub(crate) struct Count {
     /// `put` or `get`.
-    pub call: String,
+    pub(crate) call: String,
     /// The number of requests that the client has in flight.
-    pub at_once: u64,
+    pub(crate) at_once: u64,
     /// The role.
-    pub role: String,
+    pub(crate) role: String,
     /// The user-space instructions of all threads of the role's process.
-    pub instructions: f64,
+    pub(crate) instructions: f64,
     /// Calls of `malloc` and related functions.
-    pub allocations: f64,
+    pub(crate) allocations: f64,
 }
 
 impl Count {
     /// The header of a table of [`Count::row`]s.
-    pub const HEADER: &str =
+    pub(crate) const HEADER: &str =
         "call  at once  role      instructions   0ec2317    change  allocations   0ec2317";
 
     /// A table row that compares this count with the recorded baseline.
-    pub fn row(&self) -> String {
+    pub(crate) fn row(&self) -> String {
         let Count { call, at_once, role, instructions, allocations } = self;
         let mut recorded = RECORDED.lines().filter_map(|line| serde_json::from_str::<Count>(line).ok());
         let old = recorded.find(|old| (&old.call, &old.at_once, &old.role) == (call, at_once, role));
@@ -80,7 +80,7 @@ impl Count {
 ///
 /// # Errors
 /// If valgrind or a program is missing, or a request fails.
-pub async fn run(bin_dir: &Path, dir: &Path, profiles: &Path) -> Result<Vec<Count>> {
+pub(crate) async fn run(bin_dir: &Path, dir: &Path, profiles: &Path) -> Result<Vec<Count>> {
     for directory in [dir, profiles] {
         std::fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
     }

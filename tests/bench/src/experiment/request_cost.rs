@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The costs of one shape at N and 10 N. A measurement that failed is `None`.
 #[derive(Debug, Serialize)]
-pub struct Costs {
+pub(crate) struct Costs {
     shape: &'static str,
     n: usize,
     unit: &'static str,
@@ -34,10 +34,10 @@ pub struct Costs {
 
 impl Costs {
     /// The header of a Markdown table of costs.
-    pub const HEADER: &str = "| shape | N | CPU ms per call: memory | disk | etcd | wall ms per call: memory | disk | etcd |\n|---|---|---|---|---|---|---|---|";
+    pub(crate) const HEADER: &str = "| shape | N | CPU ms per call: memory | disk | etcd | wall ms per call: memory | disk | etcd |\n|---|---|---|---|---|---|---|---|";
 
     /// One row of the table that begins with `HEADER`.
-    pub fn row(&self) -> String {
+    pub(crate) fn row(&self) -> String {
         let cells = |pick: fn(Cost) -> f64| {
             let text = |cost: Option<Cost>| cost.map_or("failed".into(), |cost| format!("{:.2}", pick(cost)));
             [self.memory, self.disk, self.etcd].map(|both| both.map(text).join(" → ")).join(" | ")
@@ -48,7 +48,7 @@ impl Costs {
 }
 
 /// The names of all shapes.
-pub fn names() -> impl Iterator<Item = &'static str> {
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     SHAPES.iter().map(|shape| shape.name)
 }
 
@@ -57,7 +57,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 /// # Errors
 /// Fails at once if a server doesn't start. If a measurement fails, the remaining measurements
 /// still run, and the error is returned at the end.
-pub async fn run(
+pub(crate) async fn run(
     names: &[String],
     bin_dir: &Path,
     dir: &Path,

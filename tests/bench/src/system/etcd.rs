@@ -86,11 +86,11 @@ struct StatusResponse {
 
 /// A running cluster.
 #[derive(Debug)]
-pub struct Etcd {
+pub(crate) struct Etcd {
     /// Its processes.
-    pub processes: Vec<Process>,
+    pub(crate) processes: Vec<Process>,
     /// The version that it reports.
-    pub version: String,
+    pub(crate) version: String,
     /// Each member's port for clients, and each member's port for peers.
     ports: (Vec<u16>, Vec<u16>),
     dir: PathBuf,
@@ -99,7 +99,7 @@ pub struct Etcd {
 
 /// A gRPC connection to etcd, or to Synod's gateway.
 #[derive(Clone, Debug)]
-pub struct Connection(Channel);
+pub(crate) struct Connection(Channel);
 
 impl Etcd {
     /// Starts a new cluster of `members` members with all its data in `folder`, and waits for its
@@ -107,7 +107,7 @@ impl Etcd {
     ///
     /// # Errors
     /// If there is no etcd, or it doesn't answer in time.
-    pub async fn start(members: usize, dir: &Path) -> Result<Etcd> {
+    pub(crate) async fn start(members: usize, dir: &Path) -> Result<Etcd> {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let mut clients = free_ports(2 * members)?;
         let peers = clients.split_off(members);
@@ -120,7 +120,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Starts a member, for the first time or after [`Etcd::stop`].
+    /// Starts a member.
     ///
     /// # Errors
     /// If there is no etcd.
@@ -146,21 +146,11 @@ impl Etcd {
         Ok(())
     }
 
-    /// Kills a member.
-    ///
-    /// # Errors
-    /// If it doesn't run.
-    pub fn stop(&mut self, member: usize) -> Result<()> {
-        let found = self.processes.iter().position(|process| process.id == member);
-        drop(self.processes.remove(found.context("cannot stop an etcd member that isn't running")?));
-        Ok(())
-    }
-
     /// The leader. Polls until a member reports that it leads.
     ///
     /// # Errors
     /// If no member leads in time.
-    pub async fn leader(&mut self) -> Result<usize> {
+    pub(crate) async fn leader(&mut self) -> Result<usize> {
         let started_at = Instant::now();
         loop {
             match self.find_leader().await {
@@ -197,14 +187,9 @@ impl Etcd {
     ///
     /// # Errors
     /// If the connection can't be made.
-    pub async fn connect(&self) -> Result<Connection> {
+    pub(crate) async fn connect(&self) -> Result<Connection> {
         let leader = self.endpoints().nth(self.leader).context("no such member")?;
         Ok(Connection(leader.connect().await?))
-    }
-
-    /// Connections to all members. Calls are balanced over them, and time out after `limit`.
-    pub(crate) fn connect_to_all(&self, limit: Duration) -> Connection {
-        Connection(Channel::balance_list(self.endpoints().map(|endpoint| endpoint.timeout(limit))))
     }
 }
 
@@ -270,7 +255,7 @@ impl Connection {
     ///
     /// # Errors
     /// The error that etcd returns.
-    pub async fn put(&self, key: Bytes, value: Bytes) -> Result<()> {
+    pub(crate) async fn put(&self, key: Bytes, value: Bytes) -> Result<()> {
         let PutResponse {} = self.call(PUT, PutRequest { key, value }).await?;
         Ok(())
     }
@@ -279,7 +264,7 @@ impl Connection {
     ///
     /// # Errors
     /// The error that etcd returns.
-    pub async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
+    pub(crate) async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
         let RangeResponse { kvs } = self.call(RANGE, RangeRequest { key }).await?;
         Ok(kvs.into_iter().next().map(|found| found.value))
     }

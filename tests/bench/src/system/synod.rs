@@ -1,34 +1,28 @@
 //! A Synod cluster under test. The real daemons run as a [`LocalCluster`], with their data on this
 //! host's disk.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use synod_admin::membership;
+use anyhow::{Context, Result, bail};
 use synod_client::{Client, Options};
-use synod_protocol::message::Status;
-use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId, Rosters};
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 use synod_supervisor::local_cluster::{LocalCluster, Ports};
-use tokio::time::sleep;
 
 use crate::case::{Engine, Topology};
-use crate::process::{Process, ProcessKind, write_file};
+use crate::process::{Process, ProcessKind};
 
 /// The timeout for formation, for a request, and for waiting on a leader or on a process.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time between two status requests.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
 /// A running cluster.
 #[derive(Debug)]
-pub struct Synod {
+pub(crate) struct Synod {
     /// The cluster's running processes.
-    pub processes: Vec<Process>,
+    pub(crate) processes: Vec<Process>,
     /// The parsed cluster file.
-    pub cluster: Cluster,
+    pub(crate) cluster: Cluster,
     engine: Engine,
     local: LocalCluster,
     ports: Ports,
@@ -40,15 +34,10 @@ impl Synod {
     ///
     /// # Errors
     /// If a daemon can't be started, or the cluster doesn't answer in time.
-    pub async fn start(shape: &Topology, bin_dir: &Path, dir: &Path) -> Result<Synod> {
-        Synod::tuned(shape, "", bin_dir, dir).await
-    }
-
-    /// Like `start`, but appends `tuning` to the cluster file.
-    pub(crate) async fn tuned(shape: &Topology, tuning: &str, bin_dir: &Path, dir: &Path) -> Result<Synod> {
+    pub(crate) async fn start(shape: &Topology, bin_dir: &Path, dir: &Path) -> Result<Synod> {
         let sizes = (shape.acceptors.try_into()?, shape.proposers.try_into()?, shape.learners.try_into()?);
         let mut ports = Ports::default();
-        let mut local = create_cluster(sizes, tuning, &mut ports, bin_dir, dir)?;
+        let mut local = create_cluster(sizes, "", &mut ports, bin_dir, dir)?;
         if shape.encrypted {
             local.enable_tls()?;
         }
@@ -76,43 +65,7 @@ impl Synod {
         Ok(())
     }
 
-    /// The current leader.
-    ///
-    /// # Errors
-    /// If no proposer leads in time.
-    pub async fn leader(&self) -> Result<ProposerId> {
-        Ok(self.local.wait_for_leader(TIMEOUT).await?.0)
-    }
-
-    /// The path of the cluster file.
-    pub fn file(&self) -> PathBuf {
-        self.local.cluster_file.clone()
-    }
-
-    /// Pauses all processes of the cluster until `resume` is called.
-    pub fn pause(&self) {
-        self.processes.iter().for_each(Process::pause);
-    }
-
-    /// Resumes all processes of the cluster.
-    pub fn resume(&self) {
-        self.processes.iter().for_each(Process::resume);
-    }
-
-    /// Kills one process of the cluster.
-    ///
-    /// # Errors
-    /// If there is no such process.
-    pub fn stop(&mut self, kind: ProcessKind, id: usize) -> Result<()> {
-        self.take_process(kind, id).map(drop)
-    }
-
-    fn take_process(&mut self, kind: ProcessKind, id: usize) -> Result<Process> {
-        let found = self.processes.iter().position(|process| (process.part, process.id) == (kind, id));
-        Ok(self.processes.remove(found.context("cannot stop a process that isn't running")?))
-    }
-
-    /// Restarts a stopped process, or starts a new process.
+    /// Starts a process.
     ///
     /// # Errors
     /// If the process can't be started.
@@ -133,74 +86,18 @@ impl Synod {
         Ok(())
     }
 
-    /// Assigns a process a new address, on which it listens from its next start. Returns the
-    /// address.
-    ///
-    /// # Errors
-    /// If no port is free.
-    pub fn relocate(&mut self, kind: ProcessKind, id: usize) -> Result<String> {
-        self.ports.relocate(node_id(kind, id)?)
-    }
-
-    /// Updates the cluster file with the members of `rosters`. The result is the file that
-    /// `synod admin members --toml` prints.
-    ///
-    /// # Errors
-    /// If the file can't be read or written.
-    pub fn follow(&mut self, rosters: &Rosters) -> Result<()> {
-        self.cluster = self.cluster.with_rosters(rosters, None);
-        self.local.cluster = self.cluster.clone();
-        let text = std::fs::read_to_string(self.file())?;
-        write_file(&self.file(), &membership::cluster_file(&text, &self.cluster)?)
-    }
-
-    /// Waits until a process has exited by itself.
-    ///
-    /// # Errors
-    /// If the process is still running after the timeout.
-    pub async fn ended(&mut self, kind: ProcessKind, id: usize) -> Result<()> {
-        let has_exited = self.take_process(kind, id)?.exits_within(TIMEOUT).await;
-        ensure!(has_exited, "a process that was removed still runs after {TIMEOUT:?}");
-        Ok(())
-    }
-
-    /// Waits until a process responds, and has caught up with the slots that were chosen at the
-    /// time of this call.
-    ///
-    /// # Errors
-    /// If the process doesn't catch up in time.
-    pub(crate) async fn wait_until_caught_up(&self, node: NodeId) -> Result<()> {
-        let (started_at, chosen) = (Instant::now(), self.local.wait_for_leader(TIMEOUT).await?.1.chosen);
-        loop {
-            let is_caught_up = match self.local.status(node).await {
-                Some(Status::Acceptor(_)) => {
-                    let held = self.local.wait_for_leader(TIMEOUT).await?.1.held;
-                    held.iter().any(|(id, held)| NodeId::from(*id) == node && *held >= chosen)
-                }
-                Some(Status::Learner(status)) => status.applied >= chosen,
-                Some(Status::Proposer(_)) => true,
-                None => false,
-            };
-            if is_caught_up {
-                return Ok(());
-            }
-            ensure!(started_at.elapsed() < TIMEOUT, "{node} hasn't caught up after {TIMEOUT:?}");
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
     /// Starts a gateway. Returns its port.
     ///
     /// # Errors
     /// If the gateway can't be started.
-    pub fn start_gateway(&mut self) -> Result<u16> {
+    pub(crate) fn start_gateway(&mut self) -> Result<u16> {
         let port = self.ports.claim(1)?.start;
         self.spawn(ProcessKind::Gateway, 1, self.local.gateway_command(&format!("127.0.0.1:{port}"))?)?;
         Ok(port)
     }
 
     /// A new client of the cluster.
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         Client::connect(self.cluster.clone(), Options { deadline: TIMEOUT })
     }
 }

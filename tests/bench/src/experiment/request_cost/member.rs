@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
+use procfs_core::FromRead;
+use procfs_core::process::Schedstat;
 use serde::Serialize;
 use synod_import::etcd_client::EtcdClient;
 
@@ -153,8 +155,8 @@ impl Member {
 
 fn cpu_ns_by_thread(pid: u32) -> BTreeMap<PathBuf, u64> {
     let read = |thread: PathBuf| {
-        let text = std::fs::read_to_string(thread.join("schedstat")).ok()?;
-        Some((thread, text.split(' ').next()?.parse().ok()?))
+        let schedule = Schedstat::from_file(thread.join("schedstat")).ok()?;
+        Some((thread, schedule.sum_exec_runtime))
     };
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     threads.filter_map(|thread| read(thread.path())).collect()
