@@ -4,6 +4,8 @@
 //! structures, and copies them into a new page for each scrape. The `prometheus` crate encodes the
 //! page, and escapes label values and help texts.
 
+use procfs_core::FromRead;
+use procfs_core::process::StatM;
 use prometheus::TextEncoder;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 
@@ -122,9 +124,8 @@ impl MetricsPage {
 
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         let cpu = cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9;
-        let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-        let resident = pages.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
-        let resident = resident * rustix::param::page_size() as u64;
+        let pages = StatM::from_file("/proc/self/statm").map_or(0, |memory| memory.resident);
+        let resident = pages * rustix::param::page_size() as u64;
         let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         let max_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
 

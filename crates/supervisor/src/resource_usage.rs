@@ -9,6 +9,8 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use procfs_core::FromRead;
+use procfs_core::process::Status;
 use synod_protocol::NodeId;
 use tokio::time::sleep;
 
@@ -172,10 +174,8 @@ impl SizeMonitor {
 
 /// A process's resident memory in bytes; 0 if it is gone.
 fn resident_bytes(pid: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
-    kib.unwrap_or(0) << 10
+    let status = Status::from_file(format!("/proc/{pid}/status"));
+    status.ok().and_then(|status| status.vmrss).unwrap_or(0) << 10
 }
 
 /// Length in bytes of each file in a directory and below, without those that vanish meanwhile.

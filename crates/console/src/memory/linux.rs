@@ -44,7 +44,8 @@ impl System {
 
     pub(super) fn usage(&self, given_bytes: Option<u64>) -> Usage {
         // Read `status`, which counts in KiB. `statm` counts in pages, so it would require the page
-        // size, and rustix crashes under valgrind when it looks that up.
+        // size, and rustix crashes under valgrind when it looks that up. `procfs-core` fails if any
+        // field is missing, as in some sandboxes, and the process would then seem to use no memory.
         let status = fs::read("/proc/self/status").unwrap_or_default();
         let status = String::from_utf8_lossy(&status);
         let bytes = |field: &str| field_bytes(&status, field).unwrap_or(0);

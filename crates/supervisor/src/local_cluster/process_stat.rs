@@ -1,6 +1,9 @@
 //! Reads the parent, the state and the start time of a process from `/proc/PID/stat`. See
 //! proc_pid_stat(5).
 
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
+
 /// A process that hasn't exited.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProcessStat {
@@ -16,22 +19,19 @@ pub(crate) struct ProcessStat {
 impl ProcessStat {
     /// Returns `None` if the process doesn't exist or has exited.
     pub(crate) fn read(pid: u32) -> Option<ProcessStat> {
-        let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let fields = Vec::from_iter(text.rsplit_once(") ")?.1.split(' '));
-        let state = *fields.first()?;
+        let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
 
         // A process is shown as a zombie once its main thread has exited. But it keeps its files
         // and locks until its last thread has exited, so it counts as alive until then.
-        let threads: u32 = fields.get(17)?.parse().ok()?;
-        if matches!(state, "Z" | "X") && threads <= 1 {
+        if matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1 {
             return None;
         }
 
         Some(ProcessStat {
             pid,
-            parent: fields.get(1)?.parse().ok()?,
-            is_stopped: matches!(state, "T" | "t"),
-            started: fields.get(19)?.parse().ok()?,
+            parent: stat.ppid.try_into().ok()?,
+            is_stopped: matches!(stat.state, 'T' | 't'),
+            started: stat.starttime,
         })
     }
 

@@ -7,11 +7,12 @@
 //! whole hash table, whereas the query for one socket takes microseconds.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::Read;
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 
+use procfs_core::net::{TcpNetEntries, TcpState};
+use procfs_core::{ExplicitSystemInfo, FromReadSI};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::time::Instant;
 
@@ -129,20 +130,15 @@ fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
 }
 
 fn read_table() -> Table {
-    let files = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
-    files.iter().flat_map(|text| text.lines()).filter_map(parse_line).collect()
-}
+    // Only the byte order matters for these files.
+    let is_little_endian = cfg!(target_endian = "little");
+    let system =
+        ExplicitSystemInfo { boot_time_secs: 0, ticks_per_second: 0, page_size: 0, is_little_endian };
 
-/// The ports and the inode in a line of `/proc/net/tcp`, if the connection is established.
-fn parse_line(line: &str) -> Option<((u16, u16), u64)> {
-    let port = |address: &str| u16::from_str_radix(address.rsplit_once(':')?.1, 16).ok();
-
-    let mut columns = line.split_ascii_whitespace().skip(1);
-    let [local, remote, state] = [columns.next()?, columns.next()?, columns.next()?];
-    if u8::from_str_radix(state, 16) != Ok(TCP_ESTABLISHED) {
-        return None;
-    }
-    Some(((port(local)?, port(remote)?), columns.nth(5)?.parse().ok()?))
+    let files = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| TcpNetEntries::from_file(path, &system));
+    let sockets = files.into_iter().flatten().flat_map(|TcpNetEntries(sockets)| sockets);
+    let established = sockets.filter(|socket| socket.state == TcpState::Established);
+    established.map(|it| ((it.local_address.port(), it.remote_address.port()), it.inode)).collect()
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::process::Signal;
 use signal_hook::flag::register_conditional_default;
 use synod_console::Shutdown;
@@ -71,8 +73,5 @@ pub(super) fn suspend() {
 
 /// Whether the caller wants this signal ignored, as `nohup` does.
 fn is_ignored(signal: Signal) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+    Stat::from_file("/proc/self/stat").is_ok_and(|stat| stat.sigignore & (1 << (signal.as_raw() - 1)) != 0)
 }

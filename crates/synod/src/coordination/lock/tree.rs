@@ -4,6 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use anyhow::ensure;
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 
 /// Makes this process a subreaper, so that orphaned descendants stay in its tree.
@@ -51,12 +53,8 @@ pub(super) fn stop(root: Pid) {
 
 /// The process of a directory in /proc, and its parent.
 fn with_parent(directory: &Path) -> Option<(Pid, Pid)> {
-    let pid = |text: &str| Pid::from_raw(text.parse().ok()?);
-    let own = pid(directory.file_name()?.to_str()?)?;
-    // "PID (NAME) STATE PARENT ..", where the name may be any bytes.
-    let line = std::fs::read(directory.join("stat")).ok()?;
-    let parent = pid(String::from_utf8_lossy(&line).rsplit_once(") ")?.1.split(' ').nth(1)?)?;
-    Some((own, parent))
+    let own = Pid::from_raw(directory.file_name()?.to_str()?.parse().ok()?)?;
+    Some((own, Pid::from_raw(Stat::from_file(directory.join("stat")).ok()?.ppid)?))
 }
 
 #[cfg(test)]
