@@ -20,7 +20,7 @@ use bytes::Bytes;
 use synod_journal::io_errors::{ClassifiedError, ErrorClass};
 use synod_journal::{BatchLocation, Capacity, Disk, Journal, Options, Preparation, Recovery};
 use synod_protocol::role::Persist;
-use synod_protocol::{AcceptorId, ClusterVersion, Slot, Value, wire};
+use synod_protocol::{AcceptorId, ClusterVersion, Size, Slot, Value, wire};
 use tracing::{error, info};
 
 use crate::acceptor::Acceptor;
@@ -30,11 +30,6 @@ use crate::record::Record;
 use index::Index;
 use repair::Repair;
 use replay::{ForeignJournal, Replay, check_limits, encode_head};
-
-/// Formats a size for an error message, rounded down.
-fn size(bytes: u64) -> String {
-    if bytes < 1 << 20 { format!("{} KiB", bytes >> 10) } else { format!("{} MiB", bytes >> 20) }
-}
 
 /// Why an acceptor can't use a data directory.
 #[derive(Debug, thiserror::Error)]
@@ -50,8 +45,8 @@ pub enum VoteLogError {
     #[error(
         "the file system is too small for an acceptor: it holds {}, but at least {} are needed. \
          Use a larger disk, or another --data-dir",
-        size(*.total_bytes),
-        size(*.least_bytes)
+        Size(*.total_bytes),
+        Size(*.least_bytes)
     )]
     SmallDisk {
         /// Size of the file system, in bytes.

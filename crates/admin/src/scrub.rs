@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde::Serialize;
 use synod_protocol::scrub::{ScrubProgress, ScrubReport};
-use synod_protocol::{Cluster, Control, NodeId};
+use synod_protocol::{Cluster, Control, NodeId, Size};
 use tokio::time::{Instant, sleep};
 
 use crate::membership;
@@ -86,9 +86,7 @@ impl Display for Scrubbed {
         for (name, Outcome { state, files, bytes, corrupt_files, problems }) in &self.processes {
             let plural = if *files == 1 { "" } else { "s" };
             let (word, details) = match state {
-                State::Intact => {
-                    ("intact", format!("{files} file{plural}, {:.1} MiB read", mebibytes(*bytes)))
-                }
+                State::Intact => ("intact", format!("{files} file{plural}, {} read", Size(*bytes))),
                 State::Repaired => {
                     ("repaired", format!("corruption in {}; check the disk", corrupt_files.join(", ")))
                 }
@@ -99,10 +97,6 @@ impl Display for Scrubbed {
         }
         Ok(())
     }
-}
-
-fn mebibytes(bytes: u64) -> f64 {
-    bytes as f64 / f64::from(1 << 20)
 }
 
 /// Scrubs the `named` processes, or all acceptors and learners if `named` is empty. If the future
@@ -157,11 +151,7 @@ async fn follow(cluster: &ScopedCluster, node: NodeId, progress: &impl Fn(&str))
         if Instant::now() >= next_line_at {
             next_line_at = Instant::now() + PROGRESS_INTERVAL;
             if let Some(ScrubProgress { done_bytes, total_bytes }) = report.running {
-                progress(&format!(
-                    "{node}: {:.0} of {:.0} MiB",
-                    mebibytes(done_bytes),
-                    mebibytes(total_bytes)
-                ));
+                progress(&format!("{node}: {}", Size(done_bytes).of(total_bytes)));
             } else if !report.unrepaired.is_empty() {
                 progress(&format!("{node}: waiting for the repair"));
             }

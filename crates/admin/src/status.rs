@@ -31,7 +31,7 @@ use serde::Serialize;
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::{Formation, LearnerStatus, PhaseName, SizeQuota, SnapshotProgress, Status};
 use synod_protocol::{
-    Ballot, Cluster, ClusterId, HealthReport, NodeId, Profile, RoleProblem, Slot, TroubleKind,
+    Ballot, Cluster, ClusterId, HealthReport, NodeId, Profile, RoleProblem, Size, Slot, TroubleKind,
 };
 use tokio::time::Instant;
 
@@ -506,7 +506,7 @@ fn transfer(SnapshotProgress { from, slot, bytes }: &SnapshotProgress) -> String
         (None, _) => "needs a snapshot, but no learner that could send one is connected".into(),
         (Some(from), None) => format!("asks {from} for a snapshot"),
         (Some(from), Some(slot)) => {
-            format!("fetches the snapshot of slot {slot} from {from}, {} MiB so far", bytes >> 20)
+            format!("fetches the snapshot of slot {slot} from {from}, {} so far", Size(*bytes))
         }
     }
 }

@@ -4,10 +4,10 @@ use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
 
 use clap::builder::ValueParser;
+use synod_protocol::cluster::{TimeUnits, parse_ns};
 
-/// Each unit, with its milliseconds.
-const UNITS: [(&str, u64); 6] =
-    [("ms", 1), ("s", 1_000), ("m", 60_000), ("min", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+const UNITS: TimeUnits =
+    &[("ms", 1e6), ("s", 1e9), ("m", 60e9), ("min", 60e9), ("h", 3_600e9), ("d", 86_400e9)];
 
 /// A duration. A plain number counts seconds.
 pub fn parse(text: &str) -> Result<Duration, String> {
@@ -55,25 +55,9 @@ fn whole(unit: &'static str, unit_ms: u64, allowed: &impl RangeBounds<u64>) -> V
 }
 
 fn total_ms(text: &str, plain_ms: u64) -> Result<u64, String> {
-    let total = text.parse::<f64>().ok().map(|plain| plain * plain_ms as f64).or_else(|| sum_ms(text));
+    let total = parse_ns(text, UNITS, plain_ms as f64 * 1e6).map(|ns| ns / 1e6);
     let total = total.filter(|ms| (0.0..u64::MAX as f64).contains(ms));
     total
         .map(|ms| ms.round() as u64)
         .ok_or_else(|| "expected a duration like 500ms, 30s, 5m, 1h30m or 2d".into())
-}
-
-/// The sum of numbers that each have a unit.
-fn sum_ms(mut text: &str) -> Option<f64> {
-    let is_digit = |letter: char| letter.is_ascii_digit() || letter == '.';
-    let mut sum = 0.0;
-    loop {
-        let (number, rest) = text.split_at(text.find(|letter| !is_digit(letter))?);
-        let (unit, rest) = rest.split_at(rest.find(is_digit).unwrap_or(rest.len()));
-        let (_, unit_ms) = UNITS.iter().find(|(name, _)| *name == unit.trim())?;
-        sum += number.parse::<f64>().ok()? * *unit_ms as f64;
-        if rest.is_empty() {
-            return Some(sum);
-        }
-        text = rest;
-    }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use synod_client::rights::RightsError;
 use synod_client::{CallError, Failure, RecipeError};
+use synod_protocol::Size;
 use synod_protocol::command::Refusal;
 use tonic::{Code, Status};
 
@@ -180,9 +181,9 @@ impl From<EtcdError> for Status {
             }
             EtcdError::KeyNotFound => with_prefix(Code::InvalidArgument, "key not found"),
             EtcdError::ResponseTooLarge { max_bytes } => Status::resource_exhausted(format!(
-                "the results would take too much memory: this server's limit for one response is {} MiB\n\
+                "the results would take too much memory: this server's limit for one response is {}\n\
                  hint: read the keys with range requests outside a transaction, or raise the server's memory limit",
-                max_bytes >> 20
+                Size(max_bytes as u64)
             )),
             EtcdError::Busy | EtcdError::OverBudget => {
                 with_prefix(Code::ResourceExhausted, "too many requests")

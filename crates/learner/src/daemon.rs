@@ -28,7 +28,7 @@ use synod_engine::integrity::quarantined_checkpoints;
 use synod_engine::{CheckpointWriter, checkpoint_files, lsm};
 use synod_journal::io_errors::ClassifiedError;
 use synod_journal::{Directory, Disk};
-use synod_protocol::{LearnerId, Slot};
+use synod_protocol::{LearnerId, Size, Slot};
 use synod_store::{MemoryStorage, Storage};
 
 use crate::config::Config;
@@ -195,8 +195,8 @@ fn on_disk(
         tracing::warn!(
             limit_bytes,
             "the memory limit is low, and many large concurrent writes may exhaust it even with the disk \
-             engine; {} MiB or more is recommended",
-            AMPLE_MEMORY_BYTES >> 20
+             engine; {} or more is recommended",
+            Size(AMPLE_MEMORY_BYTES)
         );
     }
 

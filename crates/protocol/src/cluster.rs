@@ -16,21 +16,20 @@ mod settings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+pub use open_port::OpenPort;
 use serde::Deserialize;
 
 use crate::codec;
 use crate::ids::{AcceptorId, LearnerId, NodeId, ProposerId};
+pub use crate::limits::Limits;
+use crate::limits::MAX_VALUE_BYTES;
 use crate::membership::placement::{Location, Placement, Site};
 use crate::quorum::{QuorumError, QuorumSystem};
 use crate::transport::timeouts::{RoundTrips, Timeouts};
 use crate::tuning::{RETIRED, Tuning};
 use crate::version::ClusterVersion;
-pub use open_port::OpenPort;
-
-pub use crate::limits::Limits;
-use crate::limits::MAX_VALUE_BYTES;
 #[doc(hidden)]
-pub use delay::{parse_delay, parse_duration};
+pub use delay::{TimeUnits, parse_delay, parse_duration, parse_ns};
 pub use file::{ReadError, tables};
 #[doc(hidden)]
 pub use identity::Identity;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use procfs_core::FromRead;
 use procfs_core::process::Status;
-use synod_protocol::NodeId;
+use synod_protocol::{NodeId, Size};
 use tokio::time::sleep;
 
 use crate::local_cluster::RoleKind;
@@ -161,9 +161,9 @@ impl SizeMonitor {
             ] {
                 if bytes > max {
                     found.push(format!(
-                        "{node} used {} MiB {what}, more than the limit of {}",
-                        bytes >> 20,
-                        max >> 20
+                        "{node} used {} {what}, more than the limit of {}",
+                        Size(bytes),
+                        Size(max)
                     ));
                 }
             }

@@ -5,7 +5,7 @@ use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::message::{
     AcceptorStatus, Formation, LearnerStatus, PhaseName, ProposerStatus, SnapshotProgress, Status,
 };
-use synod_protocol::{NodeId, Slot};
+use synod_protocol::{NodeId, Size, Slot};
 
 use super::samples::{PollError, ProcessSamples, Sample, Samples};
 use crate::status::{CAUGHT_UP_SLOTS, format_thousands};
@@ -219,7 +219,7 @@ fn describe_lag(samples: &Samples, process: &ProcessSamples, has: Slot, up_to: &
 
 fn describe_snapshot_transfer(SnapshotProgress { from, slot: _, bytes }: &SnapshotProgress) -> String {
     match from {
-        Some(from) => format!("fetching a snapshot from {from}, {} MiB so far", bytes >> 20),
+        Some(from) => format!("fetching a snapshot from {from}, {} so far", Size(*bytes)),
         None => "waiting for a learner to send a snapshot".into(),
     }
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use synod_link::FailedTrial;
 use synod_protocol::cluster::Protection;
 use synod_protocol::scrub::ScrubReport;
-use synod_protocol::{Cluster, HealthReport, MemoryReport, NodeId, Site, Symptom};
+use synod_protocol::{Cluster, HealthReport, MemoryReport, NodeId, Site, Size, Symptom};
 
 use super::hosts::{hosts, server_of};
 use super::problem::names;
@@ -212,7 +212,7 @@ impl Diagnosis {
     pub(super) fn write_memory(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let uses = Vec::from_iter(self.memory.iter().map(|(learner, memory)| {
             let moving = if memory.is_moving { " and is moving to the disk engine" } else { "" };
-            format!("{learner} uses {} of {} MiB{moving}", memory.used_bytes >> 20, memory.limit_bytes >> 20)
+            format!("{learner} uses {}{moving}", Size(memory.used_bytes).of(memory.limit_bytes))
         }));
         if !uses.is_empty() {
             writeln!(f, "memory     {}", uses.join(", "))?;

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 use synod_link::EXPIRY_WARNING_DAYS;
+use synod_protocol::Size;
 use synod_protocol::trace::events::TraceReply;
 
 use super::ClusterStatus;
@@ -105,8 +106,8 @@ impl Display for Summary<'_> {
         }
         let fullest = all().filter_map(|(id, health)| Some((health.free_bytes?, id))).min();
         if let Some((free_bytes, full)) = fullest {
-            let (syncs, gib) = (self.1.describe_syncs(), free_bytes as f64 / f64::from(1 << 30));
-            writeln!(f, "disks      {syncs}least free space {gib:.1} GiB ({full})")?;
+            let syncs = self.1.describe_syncs();
+            writeln!(f, "disks      {syncs}least free space {} ({full})", Size(free_bytes))?;
         }
         super::scrubs::write(f, &self.1.scrubs, now)?;
         self.1.write_memory(f)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use synod_protocol::Size;
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::SizeQuota;
 
@@ -75,7 +76,7 @@ impl ClusterStatus {
         }
         writeln!(f, "may lose   {}", self.spare_disks())?;
         if let Some(total) = self.total {
-            writeln!(f, "limit      {}", describe_quota(total, readable_bytes))?;
+            writeln!(f, "limit      {}", describe_quota(total, |part, whole| Size(part).of(whole)))?;
         }
         write!(f, "{assessment}{diagnosis}{}{more}", Summary(self, diagnosis))?;
         self.rows(f)
@@ -148,14 +149,4 @@ fn describe_quota(
     let percent = u128::from(bytes) * 100 / u128::from(most_bytes.max(1));
     let rest = if is_counted { "" } else { "; not all keys are counted yet" };
     format!("{percent} % full: keys and values take {}{rest}", share(bytes, most_bytes))
-}
-
-/// Formats a part of a size in the unit that suits the whole.
-fn readable_bytes(part: u64, whole: u64) -> String {
-    let (unit, name) = match whole {
-        ..0x10_0000 => return format!("{part} of {whole} bytes"),
-        0x10_0000..0x4000_0000 => (f64::from(1 << 20), "MiB"),
-        0x4000_0000.. => (f64::from(1 << 30), "GiB"),
-    };
-    format!("{:.1} of {:.1} {name}", part as f64 / unit, whole as f64 / unit)
 }

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_full};
 use synod_journal::{Directory, Disk};
 use synod_protocol::cluster::Limits;
-use synod_protocol::{LearnerId, Slot};
+use synod_protocol::{LearnerId, Size, Slot};
 use synod_store::{KeyCount, SnapshotError, SnapshotLoader, SnapshotSplitter, StateMachine};
 
 use super::bulk_load::BulkLoad;
@@ -52,11 +52,11 @@ pub enum ConversionError {
     /// The disk has too little free space, or filled up during the conversion. The memory engine
     /// can still be used.
     #[error(
-        "no space to convert the checkpoints for the disk engine: about {} MiB are needed, but {} MiB are \
+        "no space to convert the checkpoints for the disk engine: about {} are needed, but {} are \
          free. The checkpoints are unchanged. Free space in the data directory, or start with --engine \
          memory",
-        .0.needed_bytes.div_ceil(1 << 20),
-        .0.free_bytes >> 20
+        Size(.0.needed_bytes),
+        Size(.0.free_bytes)
     )]
     NoRoom(Room),
     /// Any other failure.

@@ -11,6 +11,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use hyper::Response;
 use prost::Message;
 use synod_client::{KeyValue, ReadResult};
+use synod_protocol::Size;
 use synod_protocol::metamorphic::Cap;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -169,9 +170,9 @@ impl CallContext {
             }
             if bytes > MAX_BYTES {
                 let text = format!(
-                    "the response is too large: a range in a transaction can return at most {} MiB\n\
+                    "the response is too large: a range in a transaction can return at most {}\n\
                      hint: read the keys outside a transaction, or set a limit on the range",
-                    MAX_BYTES >> 20
+                    Size(MAX_BYTES as u64)
                 );
                 return Err(EtcdError::new(Code::ResourceExhausted, &text));
             }

@@ -20,6 +20,7 @@ use synod_daemon::host;
 use synod_engine::conversion::{self, Contents};
 use synod_engine::lsm;
 use synod_journal::Directory;
+use synod_protocol::Size;
 use synod_store::{SnapshotLoader, Storage};
 use tracing::{Span, info, warn};
 
@@ -194,10 +195,10 @@ impl EngineMove {
         let needed_bytes = room.needed_bytes.max(learner.machine().storage().bytes());
         (room.free_bytes < needed_bytes).then(|| {
             format!(
-                "switching to the disk engine needs {} MiB of disk space, but only {} MiB are free. Free \
+                "switching to the disk engine needs {} of disk space, but only {} are free. Free \
                  space in its data directory, or give it more memory",
-                needed_bytes.div_ceil(1 << 20),
-                room.free_bytes >> 20
+                Size(needed_bytes),
+                Size(room.free_bytes)
             )
         })
     }

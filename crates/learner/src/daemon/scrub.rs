@@ -11,8 +11,8 @@ use synod_daemon::Setup;
 use synod_engine::integrity::{Integrity, Remedy};
 use synod_journal::Disk;
 use synod_journal::directory::folder::Folder;
-use synod_protocol::Slot;
 use synod_protocol::scrub::ScrubTarget;
+use synod_protocol::{Size, Slot};
 use synod_store::Storage;
 use tracing::{error, info};
 
@@ -181,10 +181,7 @@ impl StateFiles {
              and run `synod admin recover` with a backup or archive"
                 .into()
         } else if self.measure_free_bytes() < needed_bytes {
-            format!(
-                "The repair needs {} MiB of free space in its data directory",
-                needed_bytes.div_ceil(1 << 20)
-            )
+            format!("The repair needs {} of free space in its data directory", Size(needed_bytes))
         } else {
             "The repair needs another learner with intact files, so start any that are down. If all are \
              corrupt, try `synod backup` now, keep all data directories, and run `synod admin recover` \

@@ -4,33 +4,49 @@ use std::time::Duration;
 
 use serde::de::{Deserialize, Deserializer, Error};
 
-/// Parses a duration in Go's syntax. A number without a unit means nanoseconds.
+/// The spellings of durations: each unit, with its nanoseconds.
+pub type TimeUnits = &'static [(&'static str, f64)];
+
+/// As in Go, microseconds may also be written with the micro sign or the Greek letter mu.
+const GO_UNITS: TimeUnits = &[
+    ("ns", 1.0),
+    ("us", 1e3),
+    ("\u{b5}s", 1e3),
+    ("\u{3bc}s", 1e3),
+    ("ms", 1e6),
+    ("s", 1e9),
+    ("m", 60e9),
+    ("h", 3_600e9),
+];
+
+/// Parses numbers that each have one of the `units`, such as `1m30s`, or a single number that
+/// counts `plain_ns`. Returns the nanoseconds.
+pub fn parse_ns(text: &str, units: TimeUnits, plain_ns: f64) -> Option<f64> {
+    let is_digit = |letter: char| letter.is_ascii_digit() || letter == '.';
+    if text.chars().all(is_digit) {
+        return Some(text.parse::<f64>().ok()? * plain_ns);
+    }
+
+    let mut rest = text;
+    let mut sum = 0.0;
+    while !rest.is_empty() {
+        let (number, after) = rest.split_at(rest.find(|letter| !is_digit(letter))?);
+        let (unit, after) = after.split_at(after.find(is_digit).unwrap_or(after.len()));
+        let (_, unit_ns) = units.iter().find(|(name, _)| *name == unit.trim())?;
+        sum += number.parse::<f64>().ok()? * unit_ns;
+        rest = after;
+    }
+    Some(sum)
+}
+
+/// Parses a duration in Go's syntax. A number without a unit means nanoseconds, and the empty text
+/// means zero.
 ///
 /// # Errors
-/// If the text is in neither form.
+/// If the text is in none of these forms.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let is_number = |character: char| character.is_ascii_digit() || character == '.';
-    let (mut rest, mut ns) = (text, 0.0);
-    while !rest.is_empty() {
-        let (number, after) =
-            rest.split_at(rest.find(|character| !is_number(character)).unwrap_or(rest.len()));
-        let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
-        // As in Go, microseconds may also be written with the micro sign or the Greek letter mu.
-        let units = [
-            ("ns", 1.0),
-            ("us", 1e3),
-            ("\u{b5}s", 1e3),
-            ("\u{3bc}s", 1e3),
-            ("ms", 1e6),
-            ("s", 1e9),
-            ("m", 60e9),
-            ("h", 3600e9),
-        ];
-        match (number.parse::<f64>(), units.iter().find(|(name, _)| *name == unit || number == text)) {
-            (Ok(number), Some((_, unit_ns))) => (rest, ns) = (after, ns + number * unit_ns),
-            _ => return Err(format!("{text:?} isn't a duration like 500ms, 5s or 1m30s")),
-        }
-    }
+    let ns = if text.is_empty() { Some(0.0) } else { parse_ns(text, GO_UNITS, 1.0) };
+    let ns = ns.ok_or_else(|| format!("{text:?} isn't a duration like 500ms, 5s or 1m30s"))?;
     Ok(Duration::from_nanos(ns as u64))
 }
 

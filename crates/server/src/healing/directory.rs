@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use synod_journal::directory::{remove_file, replace_file};
-use synod_protocol::DiskId;
+use synod_protocol::{DiskId, Size};
 
 const MARKER: &str = "replaces";
 /// The minimum time between two replacements of a corrupt directory. If data is corrupted again
@@ -155,9 +155,9 @@ fn check_space(directory: &Path) -> Result<()> {
 
     ensure!(
         free >= needed,
-        "a new journal needs {} MiB of free space, but the disk has only {} MiB",
-        needed.div_ceil(1 << 20),
-        free >> 20
+        "a new journal needs {} of free space, but the disk has only {}",
+        Size(needed),
+        Size(free)
     );
     Ok(())
 }
