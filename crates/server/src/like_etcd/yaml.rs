@@ -1,5 +1,5 @@
-//! Parses etcd's config file, which is YAML or JSON. It follows the rules of go-yaml 2, the library
-//! that etcd uses, so that both programs read a file in the same way.
+//! Parses etcd's config file, which is YAML or JSON. The syntax is that of YAML 1.2. The meaning
+//! follows go-yaml 2, the library that etcd uses, so that both programs read a file alike.
 //!
 //! This module builds a tree of nodes from the events of a YAML parser, and keeps every scalar as
 //! text. So a name or path that looks like a number, a boolean or a date stays as it was written. A
@@ -12,7 +12,7 @@ use std::rc::Rc;
 use anyhow::{Context, Result, anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use encoding_rs_io::DecodeReaderBytesBuilder;
-use serde_saphyr::granit_parser::{self, ErrorKind, Event, Parser, ScalarStyle, ScanError, Span, Tag};
+use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, ScanError, Span, Tag};
 
 use super::flag_types::{is_plain_false, is_true};
 
@@ -70,85 +70,24 @@ pub(super) fn read_text(path: &str) -> Result<String> {
 
 pub(super) fn parse(text: &str) -> Result<Document> {
     // go-yaml follows YAML 1.1, in which U+0085 is a line break.
-    let mut text = text.trim_start_matches('\u{feff}').replace('\u{85}', "\n");
-    loop {
-        let error = match compose(&text).map_err(anyhow::Error::downcast::<ScanError>) {
-            Ok(document) => return Ok(document),
-            Err(syntax_error) => syntax_error?,
-        };
-        let line = error.marker().line() as u64;
-        let at = error.marker().byte_offset().unwrap_or_default();
+    let text = text.trim_start_matches('\u{feff}').replace('\u{85}', "\n");
+    let error = match compose(&text).map_err(anyhow::Error::downcast::<ScanError>) {
+        Ok(document) => return Ok(document),
+        Err(syntax_error) => syntax_error?,
+    };
+    let line = error.marker().line() as u64;
+    let at = error.marker().byte_offset().unwrap_or_default();
 
-        // In a file in JSON style, go-yaml ignores everything after the closing brace. So if the
-        // text before the error is such a document, accept it.
-        if let Some(start) = text.get(..at).map(str::trim)
-            && start.starts_with('{')
-            && start.ends_with('}')
-            && let Ok(document) = compose(&text[..at])
-        {
-            return Ok(Document { ignored_line: Some(line), ..document });
-        }
-
-        if respell(&mut text, at, error.kind()).is_none() {
-            bail!("invalid YAML in line {line}, column {}: {}", error.marker().col() + 1, error.info());
-        }
+    // In a file in JSON style, go-yaml ignores everything after the closing brace. So if the text
+    // before the error is such a document, accept it.
+    if let Some(start) = text.get(..at).map(str::trim)
+        && start.starts_with('{')
+        && start.ends_with('}')
+        && let Ok(document) = compose(&text[..at])
+    {
+        return Ok(Document { ignored_line: Some(line), ..document });
     }
-}
-
-/// Rewrites a construct that go-yaml accepts, but that the YAML 1.2 parser used here has rejected.
-/// `error` is the parser's error, and `at` is its byte offset. The rewritten text has the same
-/// meaning and the same line numbers. Returns `None` if the error isn't about such a construct.
-fn respell(text: &mut String, at: usize, error: &ErrorKind) -> Option<()> {
-    let (before, rest) = text.split_at_checked(at)?;
-    match error {
-        // A comment directly follows a value, as in `"a"# comment`. Insert a space before it.
-        ErrorKind::CommentNotSeparated if rest.starts_with('#') && !before.ends_with(' ') => {
-            text.insert(at, ' ');
-        }
-        // The `|` or `>` of a block scalar is on the line below its key, without indentation.
-        // Indent it.
-        ErrorKind::SimpleKeyExpected if rest.starts_with(['|', '>']) && before.trim_end().ends_with(':') => {
-            text.insert(at, ' ');
-        }
-        // An alias is used as a key, as in `*name: value`. YAML 1.2 reads the colon as part of the
-        // alias's name, so insert a space before the colon.
-        ErrorKind::UnknownAnchor | ErrorKind::SimpleKeyExpected if rest.starts_with('*') => {
-            let colon = rest.split(char::is_whitespace).next()?.find(':')?;
-            text.insert(at + colon, ' ');
-        }
-        // A lone dash is inside brackets, as in `[-]`. Quote it.
-        ErrorKind::PlainScalarStartsWithDashFlowIndicator if rest.starts_with('-') => {
-            text.replace_range(at..=at, "'-'");
-        }
-        // A double-quoted string has the escape `\'`. Remove the backslash. The error points at the
-        // opening quotation mark, so search from there.
-        ErrorKind::UnknownQuotedScalarEscape => {
-            let mut characters = rest.char_indices().skip(1);
-            loop {
-                let (offset, character) = characters.next().filter(|(_, it)| *it != '"')?;
-                if character == '\\' && characters.next()?.1 == '\'' {
-                    text.remove(at + offset);
-                    break;
-                }
-            }
-        }
-        // The line may be indented with tabs. go-yaml allows that inside brackets or braces, where
-        // indentation has no meaning. In that case, replace the tabs with spaces.
-        _ => {
-            let start = before.rfind(['\n', '\r'])? + 1;
-            let width = text[start..].find(|it| it != ' ' && it != '\t')?;
-            if !text[start..start + width].contains('\t') || !ends_inside_brackets(&text[..start]) {
-                return None;
-            }
-            text.replace_range(start..start + width, &" ".repeat(width));
-        }
-    }
-    Some(())
-}
-
-fn ends_inside_brackets(text: &str) -> bool {
-    let error = compose(text).err().and_then(|error| error.downcast::<ScanError>().ok());
-    error.is_some_and(|error| matches!(error.kind(), ErrorKind::UnclosedFlowCollection { .. }))
+    bail!("invalid YAML in line {line}, column {}: {}", error.marker().col() + 1, error.info());
 }
 
 fn compose(text: &str) -> Result<Document> {

@@ -189,7 +189,7 @@ fn text_in_a_file_is_never_converted() {
 }
 
 #[test]
-fn a_file_may_have_any_form_that_etcd_accepts() {
+fn a_file_is_read_as_etcd_reads_it() {
     let expected = given("", "name", "it's").unwrap();
     let deep = format!("name: it's\nother: {}{}", "[".repeat(1_000), "]".repeat(1_000));
     for file in [
@@ -198,18 +198,16 @@ fn a_file_may_have_any_form_that_etcd_accepts() {
         "\u{feff}%YAML 1.1\r\n---\r\nname:\tit's\t# why\r\n...\r\n",
         "name: it's\n---\nname: b\n---\n[",
         "{\n\t\"name\":\"it\\u0027s\",\n}}",
-        "name: \"it\\'s\"# why",
+        "{\n\t\"name\": \"it's\",\n\t\"x-a\": {\n\t\t\"b\": [\n\t\t\t1\n\t\t]\n\t}\n}\n",
         "name: !!binary aXQncw==",
         "name: |\n  it's",
-        "name:\n>-\n  it's\n",
         "name: it's\u{85}data-dir: ~",
-        "key: &k name\n*k: it's",
         "name: a\n<<: {name: it's}",
         "<<: [{name: it's}, {name: a}]",
         "defaults: &d {name: a}\n<<: *d\nname: it's",
         "name: it's\nclient-transport-security: {name: a}",
         "name: it's\nx-tls: {a: b}\ntls: {ca: &ca file}\nauth: {}",
-        "name: it's\n1: !!set {a, b}\n2.5: [\n\ta,\n\t-]\ntrue: [{a: [~]}]",
+        "name: it's\n1: !!set {a, b}\n2.5: [\n  a]\ntrue: [{a: [~]}]",
         &deep,
     ] {
         assert_eq!(read_file(file).as_ref(), Ok(&expected), "{file:?}");
@@ -228,6 +226,14 @@ fn a_file_that_etcd_rejects_gets_an_error_with_its_line() {
     {
         let error = read_file(file).unwrap_err();
         assert!(error.contains("line 2"), "{file:?}: {error}");
+    }
+}
+
+#[test]
+fn syntax_that_only_go_yaml_accepts_gets_an_error_with_its_line() {
+    for rest in ["b: \"c\"# why", "b: \"it\\'s\"", "*k: c", "b: [-]"] {
+        let error = read_file(&format!("a: &k name\n{rest}")).unwrap_err();
+        assert!(error.contains("invalid YAML in line 2"), "{rest:?}: {error}");
     }
 }
 
