@@ -17,8 +17,8 @@
 //!
 //! Ids such as S12 name the rules in `deploy/docs/specification.md`.
 
+pub(crate) mod catch_up;
 mod chosen_stream;
-pub(crate) mod healing;
 mod phase2;
 pub(crate) mod pipeline;
 pub(crate) mod quorum_check;
@@ -46,8 +46,8 @@ use crate::subscribers::Subscribers;
 use crate::timer::{Out, Timer};
 use crate::truncation::reports::LearnerReports;
 use crate::truncation::{Truncation, TruncationInput};
+use catch_up::{CatchUp, CatchUpAction, CatchUpInput};
 use chosen_stream::ChosenStream;
-use healing::{Healing, HealingAction, HealingInput};
 use pipeline::Pipeline;
 use quorum_check::{NoQuorum, QuorumCheck};
 use thrifty::{Deferred, Thrifty};
@@ -63,7 +63,7 @@ pub struct Leader {
     /// Phase 2: the queue of commands, the slots in flight, and the chosen prefix.
     pub pipeline: Pipeline,
     /// Catch-up of acceptors that missed slots.
-    pub healing: Healing,
+    pub catch_up: CatchUp,
     /// The acceptors that get new slots immediately, and the slots that are deferred for the
     /// spares.
     thrifty: Thrifty,
@@ -91,7 +91,7 @@ impl Leader {
         let reconfig = Reconfiguration::new(ballot, rosters, chosen, inheritance.next.previous());
         Leader {
             pipeline: Pipeline::new(ballot, inheritance),
-            healing: Healing::default(),
+            catch_up: CatchUp::default(),
             thrifty: Thrifty::new(reconfig.rosters(), [], tuning),
             progress: ProgressTracker::new(positions),
             stream: ChosenStream::after(chosen),
@@ -189,14 +189,14 @@ impl Leader {
         let (voter, rosters) = ((from, accepted.disk.id), self.reconfig.rosters());
         match self.progress.update(from, accepted, rosters) {
             Update::Recorded => {}
-            Update::DiskReplaced => self.healing.reset(from),
+            Update::DiskReplaced => self.catch_up.reset(from),
             Update::RolledBack => {
                 return debug!(%from, "ignored votes from a disk that was rolled back (S12)");
             }
         }
 
-        self.healing.record_held(from, accepted.held);
-        self.healing.record_votes(from, accepted.held, &accepted.slots);
+        self.catch_up.record_held(from, accepted.held);
+        self.catch_up.record_votes(from, accepted.held, &accepted.slots);
         self.pipeline.count_votes(voter, accepted, rosters);
         if let Some(range) = accepted.slots.last()
             && rosters.now.is_member(voter)
@@ -232,7 +232,7 @@ impl Leader {
     /// recorded them.
     pub(crate) fn resend(&mut self, effects: &mut Out) {
         for (acceptor, mut entries) in self.pipeline.resend(self.reconfig.rosters()) {
-            self.pipeline.select_resends(acceptor, &mut entries, self.healing.has_transfer(acceptor));
+            self.pipeline.select_resends(acceptor, &mut entries, self.catch_up.has_transfer(acceptor));
             if entries.is_empty() {
                 continue;
             }
@@ -249,7 +249,7 @@ impl Leader {
         if up {
             self.pipeline.on_connect(acceptor);
         } else {
-            self.healing.on_disconnect(acceptor);
+            self.catch_up.on_disconnect(acceptor);
             self.progress.on_disconnect(acceptor);
             if let Some(call) = self.reconfig.roll_call() {
                 call.on_disconnect(acceptor);
@@ -260,7 +260,7 @@ impl Leader {
 
     /// Records that a transfer to or from an acceptor has made progress, or has ended.
     pub(crate) fn on_transfer(&mut self, acceptor: AcceptorId, is_under_way: bool) {
-        self.healing.on_transfer(acceptor, is_under_way);
+        self.catch_up.on_transfer(acceptor, is_under_way);
         if is_under_way {
             self.progress.on_transfer(acceptor);
         }
@@ -429,7 +429,7 @@ impl Leader {
         // An acceptor that hasn't replied yet counts as alive during a transfer. The transfer may
         // be its own large Promise, behind which its first reply is queued.
         for (&acceptor, &disk) in rosters.all().flat_map(|roster| &roster.disks) {
-            if self.healing.has_transfer(acceptor) && !self.progress.has_replied(acceptor) {
+            if self.catch_up.has_transfer(acceptor) && !self.progress.has_replied(acceptor) {
                 voters.push((acceptor, disk));
             }
         }
@@ -443,13 +443,13 @@ impl Leader {
         Ok(())
     }
 
-    // Healing.
+    // Catch-up.
 
-    /// Runs one round of healing. Returns true if Phase 1 must run again, for one of these reasons:
+    /// Runs one round of catch-up. Returns true if Phase 1 must run again, for one of these reasons:
     ///
-    /// - Healing needs a chosen value that no reachable acceptor holds, or that no holder can read.
+    /// - Catch-up needs a chosen value that no reachable acceptor holds, or that no holder can read.
     /// - An acceptor has truncated slots that this leader doesn't know to be chosen.
-    pub fn heal(&mut self, tuning: &Tuning, effects: &mut Out) -> bool {
+    pub fn catch_up_acceptors(&mut self, tuning: &Tuning, effects: &mut Out) -> bool {
         let active: Vec<AcceptorId> = self
             .reconfig
             .acceptors()
@@ -460,7 +460,7 @@ impl Leader {
         let stalled_ticks = self.truncation.tick_stalled(self.pipeline.chosen());
 
         let pipeline = &self.pipeline;
-        let input = HealingInput {
+        let input = CatchUpInput {
             retained: &|slot| pipeline.retained(slot).cloned(),
             stated: self.announced,
             floor: self.floor(),
@@ -469,30 +469,30 @@ impl Leader {
             patience_ticks: tuning.times.resend_ms.div_ceil(tuning.times.heal_ms),
         };
 
-        for action in self.healing.tick(&active, input) {
+        for action in self.catch_up.tick(&active, input) {
             match action {
-                HealingAction::Send(acceptor, run) => {
+                CatchUpAction::Send(acceptor, run) => {
                     debug!(ballot = %self.ballot(), %acceptor, slots = run.len(), "sending missed slots to an acceptor");
                     let entries = run.into_iter().map(|(slot, value)| Entry { slot, value }).collect();
                     self.send_accept(acceptor, entries, effects);
                 }
-                HealingAction::Fetch(acceptor, first, last) => {
+                CatchUpAction::Fetch(acceptor, first, last) => {
                     effects.send(acceptor, ToAcceptor::Fetch(Fetch { first, last }));
                 }
             }
         }
 
-        let ticks = stalled_ticks.max(self.healing.missing_ticks());
+        let ticks = stalled_ticks.max(self.catch_up.missing_ticks());
         ticks * tuning.times.heal_ms > tuning.times.election_timeout_ms || self.corrupt_holders().is_some()
     }
 
-    /// The acceptors that hold a slot which healing needs, if none of them can read it, and a Phase
+    /// The acceptors that hold a slot which catch-up needs, if none of them can read it, and a Phase
     /// 1 without them is possible.
     ///
     /// Such a Phase 1 recovers the value: its quorum overlaps the quorum that chose the value, so
     /// one of the promises contains it (rule S4).
     fn corrupt_holders(&self) -> Option<&BTreeSet<AcceptorId>> {
-        let holders = self.healing.failed_holders();
+        let holders = self.catch_up.failed_holders();
         if holders.is_empty() {
             return None;
         }
@@ -502,7 +502,7 @@ impl Leader {
         self.rosters().is_phase1(&others).then_some(holders)
     }
 
-    /// Logs why [`Leader::heal`] has requested another Phase 1, and returns the inputs for that
+    /// Logs why [`Leader::catch_up_acceptors`] has requested another Phase 1, and returns the inputs for that
     /// Phase 1.
     pub(crate) fn plan_rerun(&self) -> Rerun {
         let floor = self.highest_floor();
@@ -516,11 +516,11 @@ impl Leader {
         Rerun { floor, excluded }
     }
 
-    /// Whether healing and reconfiguration have no work to do.
+    /// Whether catch-up and reconfiguration have no work to do.
     pub(crate) fn is_at_rest(&self) -> bool {
         let chosen = self.pipeline.chosen();
-        let is_healed = |(acceptor, held)| held >= chosen || !self.progress.is_present(acceptor);
-        self.healing.held_prefixes().all(is_healed)
+        let is_caught_up = |(acceptor, held)| held >= chosen || !self.progress.is_present(acceptor);
+        self.catch_up.held_prefixes().all(is_caught_up)
             && self.highest_floor() <= chosen.next()
             && !self.is_reconfiguring()
             && self.extra_roster().is_none()
@@ -577,7 +577,7 @@ impl Leader {
         &'a mut self,
         reports: &'a LearnerReports,
     ) -> (&'a mut Reconfiguration, ReconfigInput<'a>) {
-        let (expected_prefix, last_opened) = (self.healing.expected_prefix(), self.pipeline.last_opened());
+        let (expected_prefix, last_opened) = (self.catch_up.expected_prefix(), self.pipeline.last_opened());
         (
             &mut self.reconfig,
             ReconfigInput { progress: &self.progress, reports, expected_prefix, last_opened },
@@ -750,7 +750,7 @@ impl Leader {
     /// too few for a quorum.
     pub(crate) fn awaits_transfer(&self) -> bool {
         let quorums = &self.rosters().now.quorums;
-        let is_prompt = |id: &AcceptorId| self.progress.is_active(*id) && !self.healing.has_transfer(*id);
+        let is_prompt = |id: &AcceptorId| self.progress.is_active(*id) && !self.catch_up.has_transfer(*id);
         let prompt = quorums.acceptors().filter(is_prompt).count();
         prompt < quorums.phase2() && prompt < self.acceptors_in_reach()
     }

@@ -2,13 +2,13 @@
 //!
 //! A proposer runs a pre-vote until a Phase-1 quorum reports the leader silent, runs Phase 1 once,
 //! and then leads: it assigns slots to batches of commands, counts votes, streams chosen values to
-//! the learners, and heals acceptors that missed slots. It never executes commands, and has no
+//! the learners, and sends acceptors the slots that they missed. It never executes commands, and has no
 //! connection to other proposers. This file moves between the phases, and routes each event:
 //!
 //! | module | what it does | rules |
 //! |---|---|---|
 //! | `election` | ballots, pre-vote, Phase 1, [`safe_value`] | S4, S5, M5, M7 |
-//! | `leader` | Phase 2, the chosen stream, healing, the quorum check | S6 |
+//! | `leader` | Phase 2, the chosen stream, catch-up, the quorum check | S6 |
 //! | `handover`, `suspension` | passing the lead to a better proposer; keeping it while all acceptors are slow | I26, I15 |
 //! | `progress` | the leader's record of each acceptor | S12, M1 |
 //! | `reconfig` | reconfiguration | M2 to M4, M6, M10 |
@@ -36,6 +36,15 @@ mod truncation;
 
 use std::sync::Arc;
 
+pub use config::Config;
+pub use election::campaign::Phase1;
+pub use election::phase1::{Phase1Result, Phase1Step};
+use election::pre_vote::PreVote;
+pub use election::safe_value;
+pub use leader::Leader;
+pub use leader::catch_up::{CatchUp, CatchUpAction, CatchUpInput};
+pub use leader::pipeline::Pipeline;
+pub use leader::thrifty::Thrifty;
 use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::{
@@ -48,18 +57,8 @@ use synod_protocol::{
     AcceptorId, Ballot, ClusterVersion, Control, HandoverNote, LearnerId, NodeId, ProposerId, Roster,
     Rosters, Voter,
 };
-use tracing::{debug, info};
-
-pub use config::Config;
-pub use election::campaign::Phase1;
-pub use election::phase1::{Phase1Result, Phase1Step};
-use election::pre_vote::PreVote;
-pub use election::safe_value;
-pub use leader::Leader;
-pub use leader::healing::{Healing, HealingAction, HealingInput};
-pub use leader::pipeline::Pipeline;
-pub use leader::thrifty::Thrifty;
 pub use timer::Timer;
+use tracing::{debug, info};
 pub use truncation::reports::LearnerReports;
 
 use backpressure::{busy, refuse};
@@ -451,11 +450,11 @@ impl Proposer {
         }
     }
 
-    /// One tick of healing. It may show that Phase 1 must run again.
-    fn on_heal_timer(&mut self, effects: &mut Out) {
+    /// One tick of catch-up. It may show that Phase 1 must run again.
+    fn on_catch_up_timer(&mut self, effects: &mut Out) {
         let Phase::Leading(leader) = &mut self.phase else { return };
         effects.set_timer(Timer::Heal, Delay::exactly(self.config.tuning.times.heal_ms));
-        if leader.heal(&self.config.tuning, effects) {
+        if leader.catch_up_acceptors(&self.config.tuning, effects) {
             let rerun = leader.plan_rerun();
             self.step_down(effects);
             return self.campaign(rerun, effects);
@@ -466,7 +465,7 @@ impl Proposer {
     fn on_fetched(&mut self, from: AcceptorId, fetched: Fetched) {
         match &mut self.phase {
             Phase::Leading(leader) => {
-                leader.healing.on_fetched(from, fetched);
+                leader.catch_up.on_fetched(from, fetched);
             }
             Phase::PreVote(_) | Phase::Preparing(_) => ignore_stale(from, "values for an earlier ballot"),
         }
@@ -649,7 +648,7 @@ impl Role for Proposer {
                 }
             }
             Timer::Heartbeat => self.heartbeat(effects),
-            Timer::Heal => self.on_heal_timer(effects),
+            Timer::Heal => self.on_catch_up_timer(effects),
             Timer::Check => self.on_check_timer(effects),
             Timer::Succession => {
                 if let Phase::PreVote(pre_vote) = &mut self.phase {

@@ -38,7 +38,7 @@ impl Phase {
     /// those slots, because their journal segments are corrupt.
     pub(crate) fn on_ask_truncation(&mut self, from: AcceptorId, last: Slot) {
         if let Phase::Leading(leader) = self {
-            leader.healing.on_corruption(from, last);
+            leader.catch_up.on_corruption(from, last);
             leader.hurry_truncation(last);
         }
     }

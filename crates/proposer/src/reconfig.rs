@@ -1,7 +1,7 @@
 //! The leader's side of a reconfiguration (membership change): how the next roster replaces the
 //! current roster. The ids M2 to M10 name the rules in `deploy/docs/specification.md`.
 //!
-//! 1. [`Step::CatchUp`] (M3). The leader heals the next roster's acceptors like any other
+//! 1. [`Step::CatchUp`] (M3). The leader catches up the next roster's acceptors like any other
 //!    acceptors. A slot still needs only a quorum of the current roster.
 //! 2. [`Step::Joint`] (M4). When those acceptors have caught up, the leader notes the last slot
 //!    that it has proposed, which is called the *barrier*. From then on, a slot needs a quorum of

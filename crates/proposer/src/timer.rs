@@ -18,7 +18,7 @@ pub enum Timer {
     PrepareTimeout,
     /// The leader sends a heartbeat, as does a candidate whose quorum is far.
     Heartbeat,
-    /// The leader heals acceptors that are behind.
+    /// Every `heal_ms`, the leader sends missed slots to acceptors that are behind.
     Heal,
     /// Quorum check: the leader checks that a quorum replies and that a learner is subscribed.
     Check,

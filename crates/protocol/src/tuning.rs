@@ -78,7 +78,7 @@ tuning! {
     /// milliseconds. The same delay applies to chosen values for learners that no client waits for
     /// and, while there are no writes, to quorum reads. 0: all at once.
     thrifty_ms = 10, 0, 0..=1_000;
-    /// Maximum bytes of missed values that a leader sends to one acceptor in one round of healing.
+    /// Maximum bytes of missed values that a leader sends to one acceptor in one round of catch-up.
     heal_bytes = 1 << 20, 1, 1..=HUGE;
     /// Slots that a leader keeps in flight on one host; more with long round trips.
     window_slots = 16, 1, 1..=1 << 20;

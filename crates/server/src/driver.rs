@@ -13,13 +13,13 @@ use tracing::{info, warn};
 
 use crate::composition::{Calls, Composition, Stop, is_unattended};
 use crate::from_file::{FileServer, HostRoles, RoleFinder, ServerPlan};
-use crate::healing::Healer;
 use crate::like_etcd::client_ports::ClientPorts;
 use crate::like_etcd::decision::Intent;
 use crate::like_etcd::directory::DataDirectory;
 use crate::like_etcd::home::Stage;
 use crate::like_etcd::{Member, MemberConfig, startup_check};
 use crate::machine::{Action, End, Event, Machine, Reason, Task};
+use crate::self_replacement::Replacer;
 use crate::wait::{QUORUM_WAIT, Waiting};
 
 /// How long the other initial members may take to answer when a cluster is being restored. Members
@@ -34,10 +34,10 @@ enum Server<'a> {
 }
 
 impl<'a> Server<'a> {
-    fn healer(self) -> &'a Healer {
+    fn replacer(self) -> &'a Replacer {
         match self {
-            Server::File(server) => server.healer(),
-            Server::Flags(member) => &member.roles().healer,
+            Server::File(server) => server.replacer(),
+            Server::Flags(member) => &member.roles().replacer,
         }
     }
 
@@ -239,7 +239,7 @@ async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
 
 async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
     let calls = || Calls::listen(server.composition());
-    let cannot_heal = |error: anyhow::Error| Event::CannotHeal(format!("{error:#}"));
+    let cannot_replace = |error: anyhow::Error| Event::CannotReplace(format!("{error:#}"));
     Ok(Some(match (task, server) {
         (Task::Sleep(time), _) => {
             sleep(time).await;
@@ -259,14 +259,16 @@ async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
             Event::Twin(Box::pin(twin).await.into())
         }
 
-        (Task::Examine, _) => Event::Examined(server.healer().examine(server.composition()).await?),
-        (Task::Confirm, _) => Event::Confirmed(Box::pin(server.healer().confirm(server.composition())).await),
+        (Task::Examine, _) => Event::Examined(server.replacer().examine(server.composition()).await?),
+        (Task::Confirm, _) => {
+            Event::Confirmed(Box::pin(server.replacer().confirm(server.composition())).await)
+        }
         (Task::SetAside(label, lost), _) => {
-            let result = server.healer().set_aside(server.composition(), label, lost).await;
-            result.map_or_else(cannot_heal, |()| Event::SetAside)
+            let result = server.replacer().set_aside(server.composition(), label, lost).await;
+            result.map_or_else(cannot_replace, |()| Event::SetAside)
         }
         (Task::Replace, _) => {
-            Box::pin(server.healer().replace()).await.map_or_else(cannot_heal, |()| Event::Timer)
+            Box::pin(server.replacer().replace()).await.map_or_else(cannot_replace, |()| Event::Timer)
         }
 
         (Task::Start(None), Server::File(server)) => Event::Started(server.start().await?),

@@ -26,8 +26,8 @@ use crate::composition::{
     Composition, Engine, Founder, Founding, REPLY_TIMEOUT, announce, judge_missing_hosts, listening_time,
     open_port, refuse_usage,
 };
-use crate::healing::Healer;
 use crate::like_etcd::Started;
+use crate::self_replacement::Replacer;
 pub use check::{ServerFlags, check_roles, plaintext_address};
 pub use role_finder::{Directories, HostRoles, RoleFinder};
 pub use selection::Selection;
@@ -82,10 +82,10 @@ impl ServerPlan {
         MissingHosts::of_gateway(&self.cluster, &urls).map_or(Ok(()), judge_missing_hosts)
     }
 
-    /// Creates the `Healer`, which automatically replaces the acceptor's disk if that disk is empty
+    /// Creates the `Replacer`, which automatically replaces the acceptor's disk if that disk is empty
     /// or corrupt. Returns `None` in three cases: the setting `heal_after` is off, the server has
     /// no acceptor, or the server lacks the client certificate that a replacement needs.
-    fn healer(&self) -> Option<Healer> {
+    fn replacer(&self) -> Option<Replacer> {
         self.cluster.settings.heal_after?;
         let (id, role) = self.roles.iter().find_map(|role| match role.node {
             NodeId::Acceptor(id) => Some((id, role)),
@@ -97,7 +97,7 @@ impl ServerPlan {
             return None;
         }
         let address = self.cluster.address(role.node).unwrap_or(&role.listen);
-        Some(Healer::new(id, role.directory.clone(), vec![address.into()]))
+        Some(Replacer::new(id, role.directory.clone(), vec![address.into()]))
     }
 }
 
@@ -117,7 +117,7 @@ fn client_port(cluster: &Cluster, address: &str) -> ListenConfig {
 pub(crate) struct FileServer {
     plan: ServerPlan,
     server: Composition,
-    healer: Option<Healer>,
+    replacer: Option<Replacer>,
 }
 
 impl FileServer {
@@ -143,20 +143,20 @@ impl FileServer {
         let own_cluster = ScopedCluster::new(cluster, scope);
         let server =
             Composition::new(&own_cluster, ports, &plan.gateway_settings.host_whitelist, plan.engine);
-        Ok(FileServer { healer: plan.healer(), plan, server })
+        Ok(FileServer { replacer: plan.replacer(), plan, server })
     }
 
     pub(crate) fn composition(&self) -> &Composition {
         &self.server
     }
 
-    pub(crate) fn healer(&self) -> &Healer {
-        self.healer.as_ref().expect("only a server with a healer reports heal_after")
+    pub(crate) fn replacer(&self) -> &Replacer {
+        self.replacer.as_ref().expect("only a server with a replacer reports heal_after")
     }
 
     /// Starts the roles, and opens the gateway's ports.
     pub(crate) async fn start(&self) -> Result<Started> {
-        let FileServer { plan, server, healer } = self;
+        let FileServer { plan, server, replacer } = self;
         plan.roles.iter().for_each(|role| server.start(role.node, role.directory.clone()));
         if let Some(address) = &plan.gateway {
             let ports = vec![client_port(server.own_cluster(), address)];
@@ -164,7 +164,8 @@ impl FileServer {
         }
 
         let mut needs_formation = plan.is_new_cluster;
-        if needs_formation && let Some(copy) = healer.as_ref().and_then(|it| it.directory().last_corrupt()) {
+        if needs_formation && let Some(copy) = replacer.as_ref().and_then(|it| it.directory().last_corrupt())
+        {
             info!(
                 directory = %copy.path.display(),
                 "ignoring --new-cluster, because an earlier acceptor directory shows that the cluster already exists"
@@ -172,7 +173,7 @@ impl FileServer {
             needs_formation = false;
         }
 
-        let heal_after = healer.as_ref().and(plan.cluster.settings.heal_after);
+        let heal_after = replacer.as_ref().and(plan.cluster.settings.heal_after);
         let listening_time = Some(listening_time(&plan.cluster));
         Ok(Started { needs_formation, heal_after, listening_time, ..Started::default() })
     }

@@ -11,7 +11,7 @@
 //! | `from_file` | the tasks of a server with a cluster file |
 //! | `like_etcd` | the tasks of a server in etcd mode |
 //! | `composition` | code for both modes: starting and stopping roles, and forming a cluster |
-//! | `healing` | the tasks with which a server replaces its own acceptor's disk |
+//! | `self_replacement` | the tasks with which a server replaces its own acceptor's disk |
 //! | `etcd_program` | the `main` function of both programs in etcd mode |
 //!
 //! The crate uses these terms in addition to those of the manual's glossary:
@@ -29,9 +29,9 @@ pub mod composition;
 mod driver;
 pub mod etcd_program;
 pub mod from_file;
-mod healing;
 pub mod like_etcd;
 mod machine;
+mod self_replacement;
 mod wait;
 
 pub use driver::{run_found_roles, run_from_file, run_like_etcd};

@@ -212,9 +212,9 @@ impl<'a> Member<'a> {
     pub(crate) async fn ask_seeds(&self, home: Option<&Home>) -> Result<Result<(String, Report), Wait>> {
         let Some(home) = home else {
             let seeds = self.seeds_of_joiner().await?;
-            let may_heal = self.config.heal_after.is_some();
+            let may_replace = self.config.heal_after.is_some();
             return Ok(seeds
-                .ask(|list| list.at(&self.config.peer_urls).any(|own| may_heal || !own.is_admitted))
+                .ask(|list| list.at(&self.config.peer_urls).any(|own| may_replace || !own.is_admitted))
                 .await);
         };
 
@@ -274,9 +274,9 @@ impl<'a> Member<'a> {
 
         let roles = MemberRoles::start(config, home).await?;
         let MemberRoles { home, cluster, .. } = &**self.roles.get_or_init(|| roles.into());
-        let can_heal = !is_load && home.record.known.can_replace_disk_of(home.record.own());
+        let can_replace = !is_load && home.record.known.can_replace_disk_of(home.record.own());
         Ok(Ok(Started {
-            heal_after: if can_heal { config.heal_after } else { None },
+            heal_after: if can_replace { config.heal_after } else { None },
             home: Some(home.clone().into()),
             needs_formation: !home.is_formed() || home.is_legacy && home.path.join(FORMING_FILE).exists(),
             is_load,

@@ -2,7 +2,7 @@
 //! and for a member in etcd mode. `driver` runs its actions.
 //!
 //! A *home* is the directory with a member's data in etcd mode. A *sole voter* is a cluster's only
-//! voting member. In this file, *healing* means that a server replaces its acceptor's lost disk
+//! voting member. In `Replacing`, a server replaces its acceptor's lost disk
 //! automatically. The setting `heal_after` enables that, and is the time for which the server first
 //! waits for a missing volume to be mounted.
 //!
@@ -16,29 +16,29 @@
 //! | `Lingering` | Stays up briefly, so that all initial members see that they disagree. | exit |
 //! | `Loading` | Loads a snapshot or recovered state into the new cluster. | `Observing` |
 //! | `Listening` | As a sole voter, listens for members that its home doesn't list. | `Serving` |
-//! | `Healing` | Replaces the acceptor's disk if it is empty or corrupt. | `Serving` |
+//! | `Replacing` | Replaces the acceptor's disk if it is empty or corrupt. | `Serving` |
 //! | `Serving` | Serves clients, and follows the member list. | `Explaining`, if it can't vote |
 //! | `Explaining` | Checks for a quorum, to choose its error's advice. | exit, or `Observing` |
 //!
 //! The table shows the usual transitions. The server can also stop in any state, for a [`Reason`].
 //! A server with a cluster file begins in `Starting`, because its operator has specified its roles.
 //!
-//! With `heal_after`, a voter passes through `Healing` before `Serving`, if the other voters can
+//! With `heal_after`, a voter passes through `Replacing` before `Serving`, if the other voters can
 //! replace its disk. If a member has lost its whole home, it would normally exit in `Joining` or
 //! `Forming`. With `heal_after`, it waits in that state instead, and then creates a new home under
 //! its old identity.
 //!
 //! A volume may be mounted while a server waits. A member in etcd mode therefore checks its
-//! directory at each retry in `Joining`, `Forming` and `Healing`, and starts again if the directory
-//! has changed. A server with a cluster file does so only in `Healing`.
+//! directory at each retry in `Joining`, `Forming` and `Replacing`, and starts again if the directory
+//! has changed. A server with a cluster file does so only in `Replacing`.
 //!
 //! The driver runs all [`Action`]s concurrently, and each yields at most one [`Event`]. An event
 //! that the current state doesn't expect comes from an action of an earlier state, and is dropped.
 
-mod healing;
 mod interface;
 mod reason;
 mod rejoin;
+mod replacing;
 
 use std::time::Duration;
 
@@ -56,12 +56,12 @@ use crate::like_etcd::home::Home;
 use crate::like_etcd::load::Source;
 use crate::like_etcd::{Origin, Started};
 use crate::wait::{QUORUM_WAIT, Wait};
-use healing::{Healing, Step};
 pub(crate) use interface::{Action, End, Event, Task};
 pub(crate) use reason::Reason;
 pub(crate) use reason::Removed;
 use reason::{Loss, Others};
 use rejoin::Rejoin;
+use replacing::{Replacing, Step};
 
 /// How long a sole voter waits for its own acceptor's roster before it serves. It compares that
 /// roster with those of the peers that connect, to detect that its directory is outdated.
@@ -82,7 +82,7 @@ enum State {
     Lingering,
     Loading,
     Listening,
-    Healing(Healing),
+    Replacing(Replacing),
     Serving,
     Explaining(Loss),
     Ended,
@@ -120,7 +120,7 @@ fn tasks<const N: usize>(tasks: [Task; N]) -> Vec<Action> {
     tasks.map(Action::Do).into()
 }
 
-fn warn_of_no_healing(why: &str) {
+fn warn_of_no_replacement(why: &str) {
     warn!(reason = %why, "this member doesn't replace its disk, although heal_after is set");
 }
 
@@ -152,8 +152,8 @@ impl Machine {
     /// Handles an event, and returns the actions to run.
     pub(crate) fn on(&mut self, now: Duration, event: Event) -> Vec<Action> {
         use State::{
-            Checking, Ended, Explaining, Forming, Healing, Joining, Lingering, Listening, Loading, Observing,
-            Serving, Starting,
+            Checking, Ended, Explaining, Forming, Joining, Lingering, Listening, Loading, Observing,
+            Replacing, Serving, Starting,
         };
 
         let has_flags = self.intent.is_some();
@@ -162,7 +162,7 @@ impl Machine {
             (Ended, Event::Begin) if has_flags => self.enter(Observing, Task::Observe(None)),
             (Ended, Event::Begin) => self.enter(Starting, Task::Start(None)),
             (Observing, Event::Found(found)) => self.on_found(found),
-            (Joining(_) | Forming(_) | Healing(_), Event::DirectoryChanged) => self.reopen(),
+            (Joining(_) | Forming(_) | Replacing(_), Event::DirectoryChanged) => self.reopen(),
 
             (Joining(_), Event::Seed(seed, report)) => self.on_seed_of_joiner(now, seed, report),
             (Joining(_), Event::Timer) => tasks([Task::AskSeeds(None)]),
@@ -194,17 +194,17 @@ impl Machine {
             (Lingering, Event::Timer) => self.stop(Reason::Disagreement),
             (Loading, Event::Loaded) => self.end(End::Loaded),
 
-            (Healing(_), Event::Timer) => tasks([Task::Examine]),
-            (Healing(_), Event::CannotHeal(why)) => self.give_up_healing(why),
-            (Healing(healing), Event::Examined(finding)) => {
-                let step = healing.on_examined(finding, self.acceptor_stop.as_ref());
-                self.heal(step)
+            (Replacing(_), Event::Timer) => tasks([Task::Examine]),
+            (Replacing(_), Event::CannotReplace(why)) => self.give_up_replacing(why),
+            (Replacing(replacing), Event::Examined(finding)) => {
+                let step = replacing.on_examined(finding, self.acceptor_stop.as_ref());
+                self.replace_disk(step)
             }
-            (Healing(healing), Event::Confirmed(disk)) => {
-                let step = healing.on_confirmed(now, disk, self.acceptor_stop.as_ref(), deployment);
-                self.heal(step)
+            (Replacing(replacing), Event::Confirmed(disk)) => {
+                let step = replacing.on_confirmed(now, disk, self.acceptor_stop.as_ref(), deployment);
+                self.replace_disk(step)
             }
-            (Healing(_), Event::SetAside) => {
+            (Replacing(_), Event::SetAside) => {
                 self.acceptor_stop = None;
                 tasks([Task::Examine])
             }
@@ -214,16 +214,16 @@ impl Machine {
             (Serving, Event::Listed(known, disk)) => self.on_listed(known, disk),
             (Serving | Explaining(_), Event::Settled(known)) => self.on_settled(known),
 
-            (Forming(_) | Healing(_) | Serving, Event::Replaced(address)) => {
+            (Forming(_) | Replacing(_) | Serving, Event::Replaced(address)) => {
                 self.stop(Reason::Replaced(address))
             }
-            (Healing(_) | Serving, Event::NoQuorum) => self.force(),
+            (Replacing(_) | Serving, Event::NoQuorum) => self.force(),
             (Listening | Serving, Event::Forgotten) => self.stop(Reason::Outdated(self.own())),
-            (Forming(_) | Listening | Healing(_) | Serving, Event::Twin(twin)) => {
+            (Forming(_) | Listening | Replacing(_) | Serving, Event::Twin(twin)) => {
                 self.stop(Reason::twin(&twin, self.roles.home.as_ref().map(|home| home.record.own())))
             }
             (
-                Forming(_) | Lingering | Loading | Listening | Healing(_) | Serving,
+                Forming(_) | Lingering | Loading | Listening | Replacing(_) | Serving,
                 Event::RoleStopped(stop),
             ) => self.on_role_stopped(stop),
             _ => Vec::new(),
@@ -316,7 +316,7 @@ impl Machine {
         if self.intent().heal_after.is_some()
             && let Some(why) = self.intent().obstacle_to_rejoining(&own, report)
         {
-            warn_of_no_healing(why);
+            warn_of_no_replacement(why);
         }
         self.stop(Reason::LostVote(loss, own, others))
     }
@@ -382,7 +382,7 @@ impl Machine {
             // the newer members would keep connecting to it, so listen for them before serving.
             actions.extend(self.enter(State::Listening, Task::Sleep(time)));
         } else {
-            actions.extend(self.heal_or_serve());
+            actions.extend(self.replace_or_serve());
         }
 
         // Add this task last, so that the other tasks start their roles before it runs. Otherwise,
@@ -396,7 +396,7 @@ impl Machine {
         match founding {
             // The acceptor has stopped because of its existing data. It isn't empty, so it can't
             // take part in a formation, and its disk may need to be replaced instead.
-            _ if self.acceptor_stop.is_some() && self.roles.heal_after.is_some() => self.heal_or_serve(),
+            _ if self.acceptor_stop.is_some() && self.roles.heal_after.is_some() => self.replace_or_serve(),
             Founding::Untouched | Founding::Prepared if self.remembers_cluster() => self.refuse_formation(),
             Founding::Untouched => self.form_unless_claimed(now),
             Founding::Prepared => tasks([Task::Form]),
@@ -405,7 +405,7 @@ impl Machine {
                 tasks([Task::Form])
             }
             Founding::Done if self.roles.is_load => self.enter(State::Loading, Task::Load),
-            Founding::Done => self.heal_or_serve(),
+            Founding::Done => self.replace_or_serve(),
             Founding::Without(_) if self.roles.is_load => self.stop(Reason::LoadOvertaken),
             Founding::Without(report) => self.on_left_out(now, &report),
         }
@@ -446,7 +446,7 @@ impl Machine {
         let is_sole_voter = self.roles.home.as_ref().is_some_and(|home| home.record.is_sole_voter());
         match forming.claim.take() {
             Some(claim) if is_sole_voter => {
-                warn_of_no_healing("--initial-cluster lists no other member");
+                warn_of_no_replacement("--initial-cluster lists no other member");
                 self.stop(Reason::LostVote(Loss::Claimed(claim), self.own(), Others::NotAsked))
             }
             _ if self.rejoin.has_other_members() => vec![Action::Wait(Wait::OtherMembers)],
@@ -470,22 +470,22 @@ impl Machine {
         // - In etcd mode, a member exits at once if it is the only initial member.
         // - Otherwise, it waits for the other initial members to report the running cluster. It
         //   exits after `QUORUM_WAIT`, unless `heal_after` is set.
-        let may_heal = self.intent.as_ref().is_some_and(|intent| intent.heal_after.is_some());
-        let has_waited = !may_heal && now > *forming.claimed_since.get_or_insert(now) + QUORUM_WAIT;
+        let may_replace = self.intent.as_ref().is_some_and(|intent| intent.heal_after.is_some());
+        let has_waited = !may_replace && now > *forming.claimed_since.get_or_insert(now) + QUORUM_WAIT;
         if self.roles.home.as_ref().is_some_and(|home| has_waited || home.record.is_sole_voter()) {
             return self.stop(Reason::LostVote(Loss::Claimed(claim), self.own(), Others::NotAsked));
         }
         vec![Action::Wait(Wait::Claimed(claim.to_string(), self.deployment()))]
     }
 
-    fn heal_or_serve(&mut self) -> Vec<Action> {
+    fn replace_or_serve(&mut self) -> Vec<Action> {
         let Some(delay) = self.roles.heal_after else { return self.serve() };
         let has_waited = self.intent.as_ref().is_some_and(|intent| intent.has_waited);
         let delay = if has_waited { Duration::ZERO } else { delay };
-        self.enter(State::Healing(Healing::new(delay)), Task::Examine)
+        self.enter(State::Replacing(Replacing::new(delay)), Task::Examine)
     }
 
-    fn heal(&mut self, step: Step) -> Vec<Action> {
+    fn replace_disk(&mut self, step: Step) -> Vec<Action> {
         match step {
             Step::Confirm => tasks([Task::Confirm]),
             Step::SetAside(label, lost) => tasks([Task::SetAside(label, lost)]),
@@ -493,13 +493,13 @@ impl Machine {
             Step::Wait(why) => vec![Action::Wait(why)],
             Step::Serve => self.serve(),
             Step::Reopen => self.reopen(),
-            Step::GiveUp(why) => self.give_up_healing(why),
+            Step::GiveUp(why) => self.give_up_replacing(why),
         }
     }
 
     /// Continues as a server without `heal_after` would.
-    fn give_up_healing(&mut self, why: String) -> Vec<Action> {
-        warn_of_no_healing(&why);
+    fn give_up_replacing(&mut self, why: String) -> Vec<Action> {
+        warn_of_no_replacement(&why);
         self.state = State::Serving;
 
         match (self.acceptor_stop.take(), &self.intent) {
@@ -560,7 +560,7 @@ impl Machine {
         let is_acceptor = matches!(stop.node, NodeId::Acceptor(_));
         if is_acceptor
             && self.roles.heal_after.is_some()
-            && matches!(self.state, State::Forming(_) | State::Healing(_))
+            && matches!(self.state, State::Forming(_) | State::Replacing(_))
         {
             if matches!(stop.halt.cause, HaltCause::Damaged | HaltCause::Removed) {
                 self.acceptor_stop = Some(stop);
@@ -569,7 +569,9 @@ impl Machine {
 
             // Any other cause, such as a rolled-back disk or another cluster's directory, needs an
             // operator.
-            warn_of_no_healing("the acceptor has stopped, but its directory is neither empty nor corrupt");
+            warn_of_no_replacement(
+                "the acceptor has stopped, but its directory is neither empty nor corrupt",
+            );
             self.state = State::Serving;
         }
 

@@ -1,5 +1,5 @@
 //! Automatic disk replacement, which the setting `heal_after` enables. This file has the tasks with
-//! which a server replaces its own acceptor's empty or corrupt disk. `machine/healing.rs`
+//! which a server replaces its own acceptor's empty or corrupt disk. `machine/replacing.rs`
 //! determines when they run.
 //!
 //! A "disk" is one incarnation of an acceptor's directory, and has its own ID. The replacement is
@@ -63,7 +63,7 @@ pub(crate) struct Finding {
 }
 
 /// Does the I/O for the automatic replacement of one acceptor's disk.
-pub(crate) struct Healer {
+pub(crate) struct Replacer {
     id: AcceptorId,
     directory: AcceptorDirectory,
     /// The addresses at which other members reach the acceptor, according to this server's
@@ -75,9 +75,9 @@ pub(crate) struct Healer {
     last_examination: Mutex<Option<(OwnDisk, Fingerprint)>>,
 }
 
-impl Healer {
-    pub(crate) fn new(id: AcceptorId, directory: PathBuf, addresses: Vec<String>) -> Healer {
-        Healer {
+impl Replacer {
+    pub(crate) fn new(id: AcceptorId, directory: PathBuf, addresses: Vec<String>) -> Replacer {
+        Replacer {
             id,
             directory: AcceptorDirectory(directory),
             addresses,

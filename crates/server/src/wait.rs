@@ -14,7 +14,7 @@ use tracing::{info, warn};
 pub(crate) const QUORUM_WAIT: Duration = Duration::from_secs(10);
 /// The retry interval while a member waits to replace its lost disk. It is long, because each retry
 /// connects to all members.
-const HEAL_POLL: Duration = Duration::from_secs(2);
+const REPLACEMENT_POLL: Duration = Duration::from_secs(2);
 /// How long a wait lasts before it is logged.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 
@@ -74,12 +74,12 @@ pub(crate) enum Wait {
     Unformed,
     #[error("this member's votes are missing. Check that its volume is mounted. Because heal_after is set, the \
      member will replace its disk in {} s", .0.as_secs() + 1)]
-    HealDelay(Duration),
+    ReplacementDelay(Duration),
     #[error("this member can't replace its disk yet: {0}")]
     Obstacle(Obstacle),
     #[error("this member can't replace its disk, because no quorum of the other members answers. Keep every data \
      directory. If those members are permanently lost, {}", Remedy::Recover.worded(*.0))]
-    NoQuorumToHeal(Deployment),
+    NoQuorumToReplace(Deployment),
 }
 
 impl Wait {
@@ -90,10 +90,10 @@ impl Wait {
         matches!(
             self,
             Wait::OwnAcceptor
-                | Wait::HealDelay(_)
+                | Wait::ReplacementDelay(_)
                 | Wait::AllEmpty(_)
                 | Wait::OtherMembers
-                | Wait::NoQuorumToHeal(_)
+                | Wait::NoQuorumToReplace(_)
         )
     }
 }
@@ -126,8 +126,10 @@ impl Waiting {
         }
 
         match why {
-            Wait::HealDelay(left) | Wait::AllEmpty(left) => HEAL_POLL.min(*left),
-            Wait::Unformed | Wait::OtherMembers | Wait::Obstacle(_) | Wait::NoQuorumToHeal(_) => HEAL_POLL,
+            Wait::ReplacementDelay(left) | Wait::AllEmpty(left) => REPLACEMENT_POLL.min(*left),
+            Wait::Unformed | Wait::OtherMembers | Wait::Obstacle(_) | Wait::NoQuorumToReplace(_) => {
+                REPLACEMENT_POLL
+            }
             _ => (waited / 8).clamp(Duration::from_millis(5), Duration::from_millis(500)),
         }
     }

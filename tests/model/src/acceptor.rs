@@ -77,7 +77,7 @@ impl AcceptorCell {
 
     /// Handles a message. Nothing is sent before the sync.
     pub(crate) fn absorb(mut self, from: NodeId, message: ToAcceptor) -> Outcome {
-        let healing = match &message {
+        let catch_up = match &message {
             ToAcceptor::Accept(accept) => accept.entries.iter().any(|entry| entry.slot <= accept.chosen),
             ToAcceptor::Prepare { .. }
             | ToAcceptor::Probe { .. }
@@ -91,10 +91,10 @@ impl AcceptorCell {
         let held = self.role.durable().head().held;
         self.role.on_message(from, message, &mut self.pending).expect("roles send only what is theirs");
         self.absorbed += 1;
-        let healed = healing && self.role.durable().head().held > held;
+        let caught_up = catch_up && self.role.durable().head().held > held;
         let mut outcome = Outcome::new(Cell::Acceptor(Box::new(self)));
-        if healed {
-            outcome.reach(Goal::SlotHealed);
+        if caught_up {
+            outcome.reach(Goal::SlotResent);
         }
         outcome
     }

@@ -59,8 +59,8 @@ pub(crate) fn unreduced() -> Config {
     Config { acceptors: 2, crashes: Some(0), ..Config::small() }
 }
 
-/// p2 heals after p1 has led.
-pub(crate) fn healing() -> Config {
+/// p2 catches acceptors up after p1 has led.
+pub(crate) fn catch_up() -> Config {
     let tuning = Tuning {
         chunk_bytes: 1,
         heal_bytes: 1,

@@ -395,7 +395,7 @@ impl ProposerCell {
     /// Whether the message will never again change what this proposer shows. Its ballot's Phase 1
     /// or lead is over for good (S5), or the message reports no higher round, or only votes that
     /// don't count. A refusal only ends a lead, which makes nothing new possible. What acceptors
-    /// hold matters only for healing.
+    /// hold matters only for catch-up.
     pub(crate) fn is_spent(&self, config: &Config, from: NodeId, message: &ToProposer) -> bool {
         let status = self.status();
         let (preparing, leading) = match status.phase {
@@ -403,13 +403,13 @@ impl ProposerCell {
             PhaseName::Preparing => (Some(status.ballot), None),
             PhaseName::Leading => (None, Some(status.ballot)),
         };
-        let heals = config.heals();
+        let resends = config.resends();
         let over = match message {
             ToProposer::Promise(promise) => preparing != Some(promise.ballot),
             ToProposer::Accepted(accepted) => {
                 let counted = |range: &SlotRange| range.last <= status.chosen;
                 let announces_floor = accepted.floor > status.floor;
-                let matters = heals || announces_floor || !config.next_rosters.is_empty();
+                let matters = resends || announces_floor || !config.next_rosters.is_empty();
                 let nothing_new = !matters && accepted.slots.iter().all(counted);
                 if leading == Some(accepted.ballot) && nothing_new {
                     return true;

@@ -126,7 +126,7 @@ pub(crate) enum Goal {
     NackedLeaderStepsDown,
     RestartedProposerLeads,
     HeldPrefixAdvanced,
-    SlotHealed,
+    SlotResent,
     ValueFetched,
     SentAgain,
     SparesAsked,

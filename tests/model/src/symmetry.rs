@@ -4,7 +4,7 @@
 //! Roles can't be renamed from outside. Instead, the renamed events are applied to the renamed
 //! start, with the roles' own code. Every cell is checked: renaming it and back must give the same
 //! cell. That would reveal a role that prefers an acceptor. Some configurations have such a role
-//! (healing takes the first holder that it finds); there this reduction is off.
+//! (catch-up takes the first holder that it finds); there this reduction is off.
 
 use std::rc::Rc;
 

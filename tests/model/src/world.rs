@@ -174,8 +174,8 @@ impl Config {
         found.map_or(0, |(_, _, max)| *max)
     }
 
-    /// Whether leaders heal.
-    pub(crate) fn heals(&self) -> bool {
+    /// Whether leaders catch acceptors up.
+    pub(crate) fn resends(&self) -> bool {
         self.timers.iter().any(|(_, timer, _)| *timer == synod_proposer::Timer::Heal)
     }
 

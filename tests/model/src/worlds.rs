@@ -78,9 +78,9 @@ fn s4_promises_in_chunks_above_a_held_prefix() {
 
 #[test]
 #[ignore = "takes minutes; scripts/check.sh runs it"]
-fn s6_s8_held_prefixes_healing_and_fetch() {
-    let needed = [Chosen, ChosenAfterLeaderChange, HeldPrefixAdvanced, SlotHealed, ValueFetched];
-    check("healing", worlds::healing(), 1_535_693, &needed);
+fn s6_s8_held_prefixes_catch_up_and_fetch() {
+    let needed = [Chosen, ChosenAfterLeaderChange, HeldPrefixAdvanced, SlotResent, ValueFetched];
+    check("catch_up", worlds::catch_up(), 1_535_693, &needed);
 }
 
 #[test]

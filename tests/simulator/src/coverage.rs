@@ -138,7 +138,7 @@ counters! {
     NoopChosen: "noops chosen";
     ValueChosen: "slots chosen";
     ChosenAgain: "chosen values voted for again at a higher ballot";
-    HealedSlot: "slots healed";
+    CaughtUpSlot: "slots resent to lagging acceptors";
     FetchedByLeader: "values fetched by leaders";
     FetchedByLearner: "values fetched by learners from acceptors";
     FetchedFromPeer: "values fetched by learners from peers";

@@ -137,7 +137,7 @@ impl<T: Tracer> World<T> {
                     self.see(Happening::Election);
                 }
                 let healed = accept.entries.iter().filter(|entry| entry.slot <= accept.chosen).count();
-                return self.coverage.add(Happening::HealedSlot, healed as u64);
+                return self.coverage.add(Happening::CaughtUpSlot, healed as u64);
             }
             Message::Proposer(ToProposer::Promise(promise)) if promise.floor < self.ledger.floor() => {
                 Happening::FloorsDiffer

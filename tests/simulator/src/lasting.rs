@@ -426,11 +426,11 @@ fn await_rest<T: Tracer>(world: &mut World<T>, least: Link) -> Check {
     }
 }
 
-/// How long healing takes at its configured rate, since a learner may reach no other acceptor. The
+/// How long catch-up takes at its configured rate, since a learner may reach no other acceptor. The
 /// leader fetches a chunk in one round, and sends it in the next.
-fn healing_us<T: Tracer>(world: &World<T>) -> Us {
+fn catch_up_us<T: Tracer>(world: &World<T>) -> Us {
     let tuning = &world.plan.cluster.tuning;
-    let chunks = look(world, |now| now.unhealed_bytes()).div_ceil(tuning.chunk_bytes.min(tuning.heal_bytes));
+    let chunks = look(world, |now| now.missed_bytes()).div_ceil(tuning.chunk_bytes.min(tuning.heal_bytes));
     chunks * 2 * world.plan.times().heal_ms * 1_000
 }
 
@@ -465,7 +465,7 @@ fn await_service<T: Tracer>(world: &mut World<T>) -> Check {
         };
         let seen = if service == Service::Read { Happening::LastingRead } else { Happening::LastingWrite };
         world.coverage.add(seen, unserved(world).len() as u64);
-        let deadline = world.now + timeout_us + world.learning_us() + healing_us(world);
+        let deadline = world.now + timeout_us + world.learning_us() + catch_up_us(world);
         let is_served = until(world, deadline, |world| unserved(world).is_empty())?;
         check(is_served, "I26", || {
             format!("{:?} get no {service:?}, while {:?} leads", unserved(world), leader(world))

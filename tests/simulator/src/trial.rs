@@ -21,10 +21,10 @@ use crate::world::{Event, World};
 
 /// Minimum number of events in a run.
 pub const MIN_EVENTS: u64 = 10_000;
-/// Restarts, catching up and healing after the faults must be done within this many times ten
+/// Restarts, and the catch-up of learners and acceptors after the faults must be done within this many times ten
 /// election timeouts.
 const SLACK: u64 = 40;
-/// Maximum number of rounds of healing for one slot.
+/// Maximum number of rounds of catch-up for one slot.
 const ROUNDS_OF_A_SLOT: u64 = 4;
 
 /// The result of a run.
@@ -252,10 +252,10 @@ fn hear<T: Tracer>(world: &mut World<T>) -> Check {
 
 /// Learners and acceptors catch up with what they missed.
 fn catch_up<T: Tracer>(world: &mut World<T>, target: Slot) -> Check {
-    // Healing is limited to a rate: with the smallest chunks, one slot takes several rounds.
+    // Catch-up is limited to a rate: with the smallest chunks, one slot takes several rounds.
     let round_us = world.plan.times().heal_ms * 1_000 + world.slow_sync_us();
-    let healing_us = target.0 * ROUNDS_OF_A_SLOT * round_us;
-    let end = world.now + SLACK * world.timeout_us() + healing_us;
+    let catch_up_us = target.0 * ROUNDS_OF_A_SLOT * round_us;
+    let end = world.now + SLACK * world.timeout_us() + catch_up_us;
     let lacking = |world: &World<T>| -> Option<(NodeId, Slot)> {
         let cut: Vec<NodeId> = world.plan.ending.cut.iter().flat_map(|(from, to)| [*from, *to]).collect();
         let counts = |node: &&Node| {

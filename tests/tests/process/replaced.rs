@@ -38,9 +38,9 @@ async fn formation(daemons: &Daemons, acceptor: AcceptorId) -> Option<Formation>
 }
 
 /// Waits until `acceptor` holds everything that the leader calls chosen.
-async fn until_healed(daemons: &Daemons, acceptor: AcceptorId, slot: u64) {
+async fn until_caught_up(daemons: &Daemons, acceptor: AcceptorId, slot: u64) {
     daemons
-        .wait_for("the acceptor to be healed", async |daemons| match daemons.status(acceptor).await {
+        .wait_for("the acceptor to catch up", async |daemons| match daemons.status(acceptor).await {
             Some(Status::Acceptor(status)) => (status.held.0 >= slot).then_some(()),
             _ => None,
         })
@@ -78,7 +78,7 @@ async fn m1_an_acceptor_gets_an_empty_disk_and_two_others_may_then_be_killed() {
         "{done}"
     );
     assert!(matches!(formation(&daemons, A2).await, Some(Formation::Open { .. })));
-    until_healed(&daemons, A2, 6).await;
+    until_caught_up(&daemons, A2, 6).await;
 
     // Two others of the five may fail.
     daemons.kill(A1);

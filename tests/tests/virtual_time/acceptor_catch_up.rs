@@ -1,4 +1,4 @@
-//! Self-healing: an acceptor was down and missed slots. It gets them back by itself, from the other
+//! Catch-up: an acceptor was down and missed slots. It gets them back by itself, from the other
 //! acceptors' disks, and counts from then on.
 
 use std::time::Duration;
@@ -11,7 +11,7 @@ use synod_protocol::{AcceptorId, LearnerId, ProposerId};
 use crate::{Daemons, for_seeds};
 
 const A5: AcceptorId = AcceptorId(5);
-/// One slot per put; acceptors that keep little in memory; and healing slow enough to be observed.
+/// One slot per put; acceptors that keep little in memory; and catch-up slow enough to be observed.
 const TUNING: &str = "[tuning]\nsegment_bytes = 4194304\nacceptor_cache_bytes = 262144\nbatch_commands = 1\nheal_bytes = 32768\n";
 const KEYS: usize = 2_000;
 const AT_ONCE: usize = 16;
@@ -30,9 +30,9 @@ async fn acceptors_line(daemons: &Daemons, what: &str, is: impl Fn(&ClusterStatu
 }
 
 #[test]
-fn s8_an_acceptor_that_missed_much_is_healed_from_the_others_disks_and_then_two_may_go() {
+fn s8_an_acceptor_that_missed_much_is_caught_up_from_the_others_disks_and_then_two_may_go() {
     for_seeds(async || {
-        let mut daemons = Daemons::prepare("healing", (5, 1, 1), TUNING);
+        let mut daemons = Daemons::prepare("catch_up", (5, 1, 1), TUNING);
         daemons.bring_up().await;
         daemons.kill(A5);
         let client = Client::connect(daemons.cluster.clone(), Options { deadline: Duration::from_secs(20) });

@@ -33,7 +33,7 @@ mod extremes;
 mod frames;
 mod gateway;
 mod generations;
-mod healing;
+mod catch_up;
 #[path = "../shared/http.rs"]
 mod http;
 mod identity;

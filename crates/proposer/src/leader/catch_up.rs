@@ -1,17 +1,17 @@
-//! Healing (follower catch-up): the leader brings acceptors that missed slots up to its chosen
+//! Catch-up: the leader brings acceptors that missed slots up to its chosen
 //! prefix, with ordinary Accepts in its own ballot.
 //!
-//! A chosen value is always safe to propose again, so healing can't violate safety. The values come
+//! A chosen value is always safe to propose again, so catch-up can't violate safety. The values come
 //! from the leader's memory, or are fetched from a *holder*: another acceptor whose held prefix
 //! includes the slot.
 //!
-//! Healing runs once every `heal_ms`, which is called a *tick*. It is rate-limited to keep queues
+//! Catch-up runs once every `heal_ms`, which is called a *tick*. It is rate-limited to keep queues
 //! bounded: each acceptor has one batch of slots in flight at a time, and is sent at most about
 //! `heal_bytes` per tick. Different rules apply during a *transfer*, which is a large message that
 //! is still arriving over a slow link. Those rules are in [`flow`].
 //!
 //! If no reachable acceptor holds a needed value, the leader must run Phase 1 again.
-//! [`Healing::missing_ticks`] returns for how long the value has been missing. Another Phase 1 may
+//! [`CatchUp::missing_ticks`] returns for how long the value has been missing. Another Phase 1 may
 //! also help if the value is corrupt on all of its holders (see `unreadable.rs`). This file is a
 //! state machine without I/O.
 
@@ -35,13 +35,13 @@ const TRANSFER_FACTOR: u64 = 256;
 /// The overhead per slot that is counted towards the size of a batch.
 const SLOT_OVERHEAD_BYTES: u64 = 64;
 
-/// The state of healing: the held prefix of each acceptor, and the batches and fetches in flight.
+/// The state of catch-up: the held prefix of each acceptor, and the batches and fetches in flight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Healing {
+pub struct CatchUp {
     /// The held prefix that each acceptor has reported in this ballot. `ProgressTracker` has the
-    /// same values, but `Healing` is a public type that must work on its own.
+    /// same values, but `CatchUp` is a public type that must work on its own.
     held: BTreeMap<AcceptorId, Slot>,
-    /// The last healing batch that was sent to each acceptor, and how often its timeout has
+    /// The last catch-up batch that was sent to each acceptor, and how often its timeout has
     /// doubled.
     in_flight: BTreeMap<AcceptorId, (Batch, u32)>,
     /// The flow control state of each acceptor that has a transfer in progress.
@@ -51,29 +51,29 @@ pub struct Healing {
     /// The unanswered Fetch: its first slot, the acceptor to which it was sent, and the tick at
     /// which it was sent.
     pending_fetch: Option<(Slot, AcceptorId, u64)>,
-    /// The announced prefix at each of the last two ticks, oldest first. Acceptors are healed only
+    /// The announced prefix at each of the last two ticks, oldest first. Acceptors catch up only
     /// up to the older prefix. An acceptor that seems to lack later slots may have them, and its
     /// reply may still be on the way.
     announced: [Slot; 2],
-    /// If healing needs a slot that no reachable acceptor holds, the tick at which that began.
+    /// If catch-up needs a slot that no reachable acceptor holds, the tick at which that began.
     missing_since: Option<u64>,
     unreadable: Unreadable,
     /// The number of ticks so far.
     tick: u64,
 }
 
-/// An action that the leader must carry out for healing.
+/// An action that the leader must carry out for catch-up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HealingAction {
+pub enum CatchUpAction {
     /// Send these slots to the acceptor.
     Send(AcceptorId, Vec<(Slot, Value)>),
     /// Fetch a range of slots from the acceptor. The two slots are the first and the last.
     Fetch(AcceptorId, Slot, Slot),
 }
 
-/// The inputs that one tick of healing needs from the leader.
+/// The inputs that one tick of catch-up needs from the leader.
 #[derive(Clone, Copy)]
-pub struct HealingInput<'a> {
+pub struct CatchUpInput<'a> {
     /// Looks up a chosen value that the leader still has in memory.
     pub retained: &'a dyn Fn(Slot) -> Option<Value>,
     /// The announced prefix: the chosen prefix that has been sent to all acceptors.
@@ -81,7 +81,7 @@ pub struct HealingInput<'a> {
     /// The leader's floor. No acceptor needs the slots below it, because an acceptor that receives
     /// the floor counts those slots as held.
     pub floor: Slot,
-    /// The acceptors whose disks are full, and that therefore can't be healed.
+    /// The acceptors whose disks are full, and that therefore can't catch up.
     pub full: &'a [AcceptorId],
     /// The limit on the bytes of values to send to one acceptor in one tick. The last value may
     /// exceed it.
@@ -90,7 +90,7 @@ pub struct HealingInput<'a> {
     pub patience_ticks: u64,
 }
 
-impl Healing {
+impl CatchUp {
     /// Records the held prefix that `acceptor` has reported in this ballot.
     pub(crate) fn record_held(&mut self, acceptor: AcceptorId, held: Slot) {
         let known = self.held.entry(acceptor).or_default();
@@ -168,9 +168,9 @@ impl Healing {
         self.fetched.extend(slots.zip(fetched.values));
     }
 
-    /// Runs one tick, and returns the messages to send. An acceptor in `reachable` is healed if it
+    /// Runs one tick, and returns the messages to send. An acceptor in `reachable` gets slots if it
     /// still lacks slots that were announced as chosen two ticks ago, unless its disk is full.
-    pub fn tick(&mut self, reachable: &[AcceptorId], input: HealingInput<'_>) -> Vec<HealingAction> {
+    pub fn tick(&mut self, reachable: &[AcceptorId], input: CatchUpInput<'_>) -> Vec<CatchUpAction> {
         self.tick += 1;
         self.unreadable.begin_tick();
         let expected = self.announced[0];
@@ -190,12 +190,12 @@ impl Healing {
             else {
                 continue;
             };
-            let run = self.run(first, last, HealingInput { bytes, ..input });
+            let run = self.run(first, last, CatchUpInput { bytes, ..input });
             match run.last() {
                 Some((last, _)) => {
                     let bytes = run.iter().map(|(_, value)| value.len() as u64 + SLOT_OVERHEAD_BYTES).sum();
                     self.on_sent(*acceptor, first, Batch { last: *last, bytes, tick: self.tick });
-                    actions.push(HealingAction::Send(*acceptor, run));
+                    actions.push(CatchUpAction::Send(*acceptor, run));
                 }
                 None => first_missing = Some(first_missing.map_or(first, |slot| slot.min(first))),
             }
@@ -218,7 +218,7 @@ impl Healing {
         acceptor: AcceptorId,
         held: Slot,
         expected: Slot,
-        input: HealingInput<'_>,
+        input: CatchUpInput<'_>,
     ) -> Option<(SlotRange, u64)> {
         if let Some(flow) = self.flows.get_mut(&acceptor) {
             flow.on_tick(held, self.tick, input.patience_ticks.saturating_mul(TRANSFER_FACTOR));
@@ -244,7 +244,7 @@ impl Healing {
 
     /// Collects consecutive values from `first` up to at most `last`. Stops at the first value that
     /// isn't in memory, or once the values have reached the size limit.
-    fn run(&self, first: Slot, last: Slot, input: HealingInput<'_>) -> Vec<(Slot, Value)> {
+    fn run(&self, first: Slot, last: Slot, input: CatchUpInput<'_>) -> Vec<(Slot, Value)> {
         let (mut run, mut bytes, mut slot) = (Vec::new(), 0, first);
         while slot <= last && bytes < input.bytes {
             let Some(value) = (input.retained)(slot).or_else(|| self.fetched.get(&slot).cloned()) else {
@@ -263,8 +263,8 @@ impl Healing {
         &mut self,
         slot: Slot,
         reachable: &[AcceptorId],
-        input: HealingInput<'_>,
-    ) -> Option<HealingAction> {
+        input: CatchUpInput<'_>,
+    ) -> Option<CatchUpAction> {
         let holders: Vec<AcceptorId> = reachable
             .iter()
             .copied()
@@ -301,7 +301,7 @@ impl Healing {
         let next = holders.iter().copied().find(|holder| tried.is_none_or(|tried| *holder > tried));
         let source = next.unwrap_or(holders[0]);
         self.pending_fetch = Some((slot, source, self.tick));
-        Some(HealingAction::Fetch(source, slot, input.stated))
+        Some(CatchUpAction::Fetch(source, slot, input.stated))
     }
 
     /// Records an acceptor's report that some of its votes up to slot `last` may be corrupt.
@@ -309,7 +309,7 @@ impl Healing {
         self.unreadable.on_corruption(acceptor, last);
     }
 
-    /// The holders of a slot that healing needs, if the last tick found that none of them can read
+    /// The holders of a slot that catch-up needs, if the last tick found that none of them can read
     /// it. Otherwise the set is empty.
     pub(super) fn failed_holders(&self) -> &BTreeSet<AcceptorId> {
         self.unreadable.failed_holders()
@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     /// One slot is expected, and the leader has evicted its value.
-    const EVICTED: HealingInput<'static> = HealingInput {
+    const EVICTED: CatchUpInput<'static> = CatchUpInput {
         retained: &|_| None,
         stated: Slot(1),
         floor: Slot::FIRST,
@@ -338,8 +338,8 @@ mod tests {
     #[test]
     fn slots_are_sent_again_when_the_connection_that_carried_them_is_gone() {
         let a1 = AcceptorId(1);
-        let mut healing = Healing::default();
-        let input = HealingInput {
+        let mut catch_up = CatchUp::default();
+        let input = CatchUpInput {
             retained: &|_| Some(Value::NOOP),
             stated: Slot(1),
             floor: Slot::FIRST,
@@ -347,17 +347,17 @@ mod tests {
             bytes: 100,
             patience_ticks: 100,
         };
-        let sends = |healing: &mut Healing| !healing.tick(&[a1], input).is_empty();
-        assert_eq!([(); 4].map(|()| sends(&mut healing)), [false, false, true, false], "once it is due");
-        healing.on_disconnect(a1);
-        assert_eq!([(); 2].map(|()| sends(&mut healing)), [true, false]);
+        let sends = |catch_up: &mut CatchUp| !catch_up.tick(&[a1], input).is_empty();
+        assert_eq!([(); 4].map(|()| sends(&mut catch_up)), [false, false, true, false], "once it is due");
+        catch_up.on_disconnect(a1);
+        assert_eq!([(); 2].map(|()| sends(&mut catch_up)), [true, false]);
     }
 
     #[test]
-    fn i14_an_acceptor_is_healed_in_parts_and_each_follows_at_once() {
+    fn i14_an_acceptor_is_caught_up_in_parts_and_each_follows_at_once() {
         let a1 = AcceptorId(1);
-        let mut healing = Healing::default();
-        let input = HealingInput {
+        let mut catch_up = CatchUp::default();
+        let input = CatchUpInput {
             retained: &|_| Some(Value::NOOP),
             stated: Slot(5),
             floor: Slot::FIRST,
@@ -365,12 +365,12 @@ mod tests {
             bytes: 100,
             patience_ticks: 100,
         };
-        (0..2).for_each(|_| assert_eq!(healing.tick(&[a1], input), []));
+        (0..2).for_each(|_| assert_eq!(catch_up.tick(&[a1], input), []));
         let sent = [0, 1, 2, 4, 5].map(|held| {
-            healing.record_held(a1, Slot(held));
-            let sent = healing.tick(&[a1], input).into_iter().flat_map(|action| match action {
-                HealingAction::Send(_, run) => run.into_iter().map(|(slot, _)| slot.0),
-                HealingAction::Fetch(..) => panic!("{action:?}"),
+            catch_up.record_held(a1, Slot(held));
+            let sent = catch_up.tick(&[a1], input).into_iter().flat_map(|action| match action {
+                CatchUpAction::Send(_, run) => run.into_iter().map(|(slot, _)| slot.0),
+                CatchUpAction::Fetch(..) => panic!("{action:?}"),
             });
             sent.collect::<Vec<_>>()
         });
@@ -378,8 +378,8 @@ mod tests {
     }
 
     /// Slots of 100 bytes, of which `stated` are announced.
-    fn narrow(stated: u64) -> HealingInput<'static> {
-        HealingInput {
+    fn narrow(stated: u64) -> CatchUpInput<'static> {
+        CatchUpInput {
             retained: &|_| Some(Value::new(vec![7; 36].into())),
             stated: Slot(stated),
             bytes: 3_200,
@@ -387,45 +387,45 @@ mod tests {
         }
     }
 
-    fn sent(actions: Vec<HealingAction>) -> Vec<u64> {
+    fn sent(actions: Vec<CatchUpAction>) -> Vec<u64> {
         let slots = actions.into_iter().flat_map(|action| match action {
-            HealingAction::Send(_, run) => run.into_iter().map(|(slot, _)| slot.0),
-            HealingAction::Fetch(..) => panic!("{action:?}"),
+            CatchUpAction::Send(_, run) => run.into_iter().map(|(slot, _)| slot.0),
+            CatchUpAction::Fetch(..) => panic!("{action:?}"),
         });
         slots.collect()
     }
 
     #[test]
-    fn healing_fills_a_narrow_link_with_a_short_queue_and_sends_each_slot_once() {
-        let (a1, mut healing) = (AcceptorId(1), Healing::default());
+    fn catch_up_fills_a_narrow_link_with_a_short_queue_and_sends_each_slot_once() {
+        let (a1, mut catch_up) = (AcceptorId(1), CatchUp::default());
         // The link delivers one slot in a tick.
         let (mut queue, mut idle_ticks) = (std::collections::VecDeque::new(), 0);
-        while healing.held_of(a1) < Slot(500) {
-            queue.extend(sent(healing.tick(&[a1], narrow(500))));
-            assert!(healing.held_of(a1) < Slot(100) || queue.len() <= 16, "{queue:?}");
+        while catch_up.held_of(a1) < Slot(500) {
+            queue.extend(sent(catch_up.tick(&[a1], narrow(500))));
+            assert!(catch_up.held_of(a1) < Slot(100) || queue.len() <= 16, "{queue:?}");
             let Some(slot) = queue.pop_front() else {
                 idle_ticks += 1;
                 continue;
             };
-            assert_eq!(Slot(slot), healing.held_of(a1).next());
-            healing.on_transfer(a1, true);
-            healing.record_held(a1, Slot(slot));
+            assert_eq!(Slot(slot), catch_up.held_of(a1).next());
+            catch_up.on_transfer(a1, true);
+            catch_up.record_held(a1, Slot(slot));
         }
         assert!(idle_ticks <= 2 && queue.is_empty(), "{idle_ticks} {queue:?}");
     }
 
     #[test]
-    fn slots_that_are_under_way_are_healed_only_if_votes_skip_them() {
-        let (a1, mut healing) = (AcceptorId(1), Healing::default());
-        healing.on_transfer(a1, true);
-        (0..9).for_each(|_| assert_eq!(healing.tick(&[a1], narrow(9)), []));
-        healing.record_votes(a1, Slot::ZERO, &[SlotRange { first: Slot(3), last: Slot(4) }]);
-        assert_eq!(sent(healing.tick(&[a1], narrow(9))), [1, 2]);
-        healing.record_held(a1, Slot(4));
-        assert_eq!(healing.tick(&[a1], narrow(9)), []);
-        healing.on_transfer(a1, false);
-        assert_eq!(sent(healing.tick(&[a1], narrow(9))), [5, 6, 7, 8, 9]);
-        let retries = (1..=30).filter(|_| !healing.tick(&[a1], narrow(9)).is_empty());
+    fn slots_that_are_under_way_are_caught_up_only_if_votes_skip_them() {
+        let (a1, mut catch_up) = (AcceptorId(1), CatchUp::default());
+        catch_up.on_transfer(a1, true);
+        (0..9).for_each(|_| assert_eq!(catch_up.tick(&[a1], narrow(9)), []));
+        catch_up.record_votes(a1, Slot::ZERO, &[SlotRange { first: Slot(3), last: Slot(4) }]);
+        assert_eq!(sent(catch_up.tick(&[a1], narrow(9))), [1, 2]);
+        catch_up.record_held(a1, Slot(4));
+        assert_eq!(catch_up.tick(&[a1], narrow(9)), []);
+        catch_up.on_transfer(a1, false);
+        assert_eq!(sent(catch_up.tick(&[a1], narrow(9))), [5, 6, 7, 8, 9]);
+        let retries = (1..=30).filter(|_| !catch_up.tick(&[a1], narrow(9)).is_empty());
         assert_eq!(retries.collect::<Vec<_>>(), [2, 6, 14, 30], "retries back off");
     }
 
@@ -433,30 +433,33 @@ mod tests {
     #[test]
     fn a_slot_is_missing_only_until_an_acceptor_that_holds_it_replies() {
         let [a1, a2] = [1, 2].map(AcceptorId);
-        let mut healing = Healing::default();
-        (0..5).for_each(|_| assert_eq!(healing.tick(&[a1], EVICTED), []));
-        assert_eq!(healing.missing_ticks(), 2);
-        healing.record_held(a2, Slot(1));
-        assert_eq!((healing.tick(&[a1, a2], EVICTED).len(), healing.missing_ticks()), (1, 0));
+        let mut catch_up = CatchUp::default();
+        (0..5).for_each(|_| assert_eq!(catch_up.tick(&[a1], EVICTED), []));
+        assert_eq!(catch_up.missing_ticks(), 2);
+        catch_up.record_held(a2, Slot(1));
+        assert_eq!((catch_up.tick(&[a1, a2], EVICTED).len(), catch_up.missing_ticks()), (1, 0));
         // What was fetched is kept only until nobody lacks it.
         let (values, held, floor) = (vec![Value::NOOP], Slot(1), Slot::FIRST);
-        healing.on_fetched(a2, Fetched { first: Slot(1), values, held, floor });
-        assert_eq!(healing.tick(&[a1, a2], EVICTED), [HealingAction::Send(a1, vec![(Slot(1), Value::NOOP)])]);
-        healing.record_held(a1, Slot(1));
-        healing.tick(&[a1, a2], EVICTED);
-        assert!(healing.fetched.is_empty());
+        catch_up.on_fetched(a2, Fetched { first: Slot(1), values, held, floor });
+        assert_eq!(
+            catch_up.tick(&[a1, a2], EVICTED),
+            [CatchUpAction::Send(a1, vec![(Slot(1), Value::NOOP)])]
+        );
+        catch_up.record_held(a1, Slot(1));
+        catch_up.tick(&[a1, a2], EVICTED);
+        assert!(catch_up.fetched.is_empty());
     }
 
     #[test]
     fn a_value_is_fetched_from_another_holder_if_the_first_does_not_answer() {
         let [a1, a2, a3] = [1, 2, 3].map(AcceptorId);
-        let mut healing = Healing::default();
-        [a2, a3].into_iter().for_each(|holder| healing.record_held(holder, Slot(1)));
-        let fetched = (0..9).flat_map(|_| healing.tick(&[a1, a2, a3], EVICTED));
+        let mut catch_up = CatchUp::default();
+        [a2, a3].into_iter().for_each(|holder| catch_up.record_held(holder, Slot(1)));
+        let fetched = (0..9).flat_map(|_| catch_up.tick(&[a1, a2, a3], EVICTED));
         let sources: Vec<_> = fetched
             .map(|action| match action {
-                HealingAction::Fetch(source, ..) => source,
-                HealingAction::Send(..) => panic!("{action:?}"),
+                CatchUpAction::Fetch(source, ..) => source,
+                CatchUpAction::Send(..) => panic!("{action:?}"),
             })
             .collect();
         assert_eq!(sources, [a2, a3, a2, a3]);

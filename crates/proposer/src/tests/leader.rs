@@ -1,4 +1,4 @@
-//! Past Phase 1: votes, batches, limits, resending, healing, learners, stepping down.
+//! Past Phase 1: votes, batches, limits, resending, catch-up, learners, stepping down.
 
 use super::*;
 
@@ -201,7 +201,7 @@ fn with_a_laggard() -> (World, Ballot) {
 }
 
 #[test]
-fn an_acceptor_that_missed_slots_is_healed_from_memory() {
+fn an_acceptor_that_missed_slots_is_caught_up_from_memory() {
     let (mut world, ballot) = with_a_laggard();
     world.timer(Timer::Heal);
     assert_eq!(
@@ -218,10 +218,10 @@ fn an_acceptor_that_missed_slots_is_healed_from_memory() {
 }
 
 #[test]
-fn i27_an_acceptor_is_healed_while_a_slow_sync_explains_its_silence() {
+fn i27_an_acceptor_is_caught_up_while_a_slow_sync_explains_its_silence() {
     use synod_protocol::transport::timeouts::RoundTrips;
 
-    for (sync_ms, periods, is_healed) in [(0, 4, false), (1_000, 4, true), (1_000, 20, false)] {
+    for (sync_ms, periods, is_caught_up) in [(0, 4, false), (1_000, 4, true), (1_000, 20, false)] {
         let (mut world, ballot) = with_a_laggard();
         let syncs = RoundTrips { quorum_ms: 0, farthest_ms: sync_ms };
         world.proposer.on_times(Timeouts::on_disks(250, RoundTrips::default(), syncs));
@@ -231,13 +231,13 @@ fn i27_an_acceptor_is_healed_while_a_slow_sync_explains_its_silence() {
             world.timer(Timer::Check);
         }
 
-        let heals = (0..3).any(|_| !accepts(&world.timer(Timer::Heal), acceptor(3)).is_empty());
-        assert_eq!(heals, is_healed, "I27: syncs of {sync_ms} ms, silent for {periods} periods");
+        let resends = (0..3).any(|_| !accepts(&world.timer(Timer::Heal), acceptor(3)).is_empty());
+        assert_eq!(resends, is_caught_up, "I27: syncs of {sync_ms} ms, silent for {periods} periods");
     }
 }
 
 #[test]
-fn an_acceptor_is_healed_with_values_fetched_from_another() {
+fn an_acceptor_is_caught_up_with_values_fetched_from_another() {
     let votes = [];
     let (mut world, ballot) = proposer_with(tuning(), 3).preparing(Ballot::NONE);
     world.message(acceptor(1), promise(ballot, 2, &votes));

@@ -93,7 +93,7 @@ fn two_deferred_batches_go_to_the_spares_without_waiting() {
 }
 
 #[test]
-fn healing_waits_until_the_spares_were_asked() {
+fn catch_up_waits_until_the_spares_were_asked() {
     let (mut world, ballot) = leading_five();
     put(&mut world, 1);
     vote(&mut world, ballot, &[1, 2, 3], &[1]);
@@ -102,9 +102,9 @@ fn healing_waits_until_the_spares_were_asked() {
     vote(&mut world, ballot, &[4, 5], &[]);
     assert!((0..3).all(|_| asked(&world.timer(Timer::Heal)).is_empty()));
     world.timer(Timer::Thrifty);
-    let healed: Vec<_> = (0..3).flat_map(|_| asked(&world.timer(Timer::Heal))).collect();
-    assert!(healed.contains(&(4, vec![1])), "{healed:?}");
-    // Nothing is healed once all hold the prefix that all were told, though slot 2 is on its way.
+    let caught_up: Vec<_> = (0..3).flat_map(|_| asked(&world.timer(Timer::Heal))).collect();
+    assert!(caught_up.contains(&(4, vec![1])), "{caught_up:?}");
+    // Nothing is resent once all hold the prefix that all were told, though slot 2 is on its way.
     (1..=5).for_each(|id| drop(world.message(acceptor(id), accepted(ballot, &[], 1))));
     assert!((0..40).all(|_| world.timer(Timer::Heal).is_empty()));
 }

@@ -88,7 +88,7 @@ fn s11_a_new_leader_starts_from_the_highest_floor_in_the_promises() {
 }
 
 #[test]
-fn s11_what_lies_below_the_floor_is_neither_kept_nor_healed() {
+fn s11_what_lies_below_the_floor_is_neither_kept_nor_caught_up() {
     let (mut world, ballot) = two_chosen();
     world.message(acceptor(3), accepted(ballot, &[], 0));
     world.message(L1, subscribe(3, 2));
@@ -114,7 +114,7 @@ fn s11_what_an_acceptor_has_dropped_is_not_missing() {
     }
 }
 
-/// a2 votes for all that is new but lacks the first slot, and a3 is gone: both can be healed with
+/// a2 votes for all that is new but lacks the first slot, and a3 is gone: both can catch up with
 /// what a1 holds, so a leader whose memory is full needn't keep it for them.
 #[test]
 fn a_leader_with_little_memory_goes_on_while_most_acceptors_are_far_behind() {
@@ -128,7 +128,7 @@ fn a_leader_with_little_memory_goes_on_while_most_acceptors_are_far_behind() {
     }
 }
 
-/// Nobody else could heal the others with it.
+/// Nobody else could send it to the others.
 #[test]
 fn a_leader_with_little_memory_keeps_what_only_a_silent_acceptor_holds() {
     let little = Tuning { retained_bytes: 100, ..tuning() };
@@ -200,7 +200,7 @@ fn i14_clients_are_told_busy_while_too_few_acceptors_have_free_space() {
 }
 
 #[test]
-fn a_full_acceptor_is_not_healed_until_it_has_space() {
+fn a_full_acceptor_is_not_caught_up_until_it_has_space() {
     let (mut world, ballot) = two_chosen();
     world.message(acceptor(3), free_space(ballot, 0));
     for _ in 0..20 {

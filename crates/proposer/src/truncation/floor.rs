@@ -48,7 +48,7 @@ impl Floor {
         self.slot = self.slot.max(floor).max(self.highest_reported.min(chosen.next()));
     }
 
-    /// Counts one tick of the leader's healing timer. Returns for how many ticks this leader has
+    /// Counts one tick of the leader's catch-up timer. Returns for how many ticks this leader has
     /// been stalled at the same chosen prefix, or 0 if it isn't stalled.
     pub(super) fn tick_stalled(&mut self, chosen: Slot) -> u64 {
         self.stalled = match self.stalled {

@@ -132,7 +132,7 @@ pub struct Timeouts {
     /// The time after which an unanswered `Prepare`, `Accept`, `QuorumRead` or `SnapshotFetch` is
     /// sent again.
     pub resend_ms: u64,
-    /// The interval between two rounds of healing, in which the leader sends acceptors the slots
+    /// The interval between two rounds of catch-up, in which the leader sends acceptors the slots
     /// that they missed.
     pub heal_ms: u64,
     /// The interval at which a learner repeats its subscription. A quiescent learner waits longer.

@@ -41,7 +41,7 @@ use super::files::make_directory;
 use super::home::{Home, Record};
 use super::plan::{self, DEFAULT_PEER_URL};
 use super::roles::MemberRoles;
-use crate::healing::directory::AcceptorDirectory;
+use crate::self_replacement::directory::AcceptorDirectory;
 use crate::wait::{Wait, Waiting};
 
 /// How long the member's own learner may take to reply.

@@ -33,7 +33,7 @@ use super::join::{first_report, settle};
 use super::own_roles::OwnRoles;
 use super::plan;
 use crate::composition::{Composition, Founding, REPLY_TIMEOUT, open_port};
-use crate::healing::Healer;
+use crate::self_replacement::Replacer;
 use crate::wait::QUORUM_WAIT;
 
 /// The interval at which the roster is polled.
@@ -52,7 +52,7 @@ pub(crate) struct MemberRoles {
     pub(crate) cluster: Cluster,
     pub(crate) registry: Arc<Registry>,
     pub(super) gate: Arc<PeerGate>,
-    pub(crate) healer: Healer,
+    pub(crate) replacer: Replacer,
     /// The home, with the version of the record that was last saved to disk.
     saved: Arc<tokio::sync::Mutex<Home>>,
     started: Mutex<BTreeSet<NodeId>>,
@@ -135,7 +135,7 @@ impl MemberRoles {
         let is_listed_here = home.record.known.list.at(&config.peer_urls).any(|it| it.number == number);
         let advertised = config.peer_urls.iter().map(|url| address(url).to_string());
         let addresses = advertised.chain(is_listed_here.then_some(listed)).collect();
-        let healer = Healer::new(AcceptorId(number), home.directory_of(acceptor), addresses);
+        let replacer = Replacer::new(AcceptorId(number), home.directory_of(acceptor), addresses);
 
         let saved = Arc::new(home.clone().into());
         let roles = MemberRoles {
@@ -145,7 +145,7 @@ impl MemberRoles {
             cluster,
             registry,
             gate,
-            healer,
+            replacer,
             saved,
             started: Mutex::default(),
             moved: Mutex::default(),

@@ -10,11 +10,11 @@ use synod_protocol::message::Formation;
 
 use super::reason::Reason;
 use crate::composition::{Claim, Founding, Twin};
-use crate::healing::Finding;
-use crate::healing::directory::Label;
 use crate::like_etcd::decision::{Chore, Found};
 use crate::like_etcd::home::Home;
 use crate::like_etcd::{Origin, Started};
+use crate::self_replacement::Finding;
+use crate::self_replacement::directory::Label;
 use crate::wait::Wait;
 
 /// An input of the state machine, usually the result of a task.
@@ -59,7 +59,7 @@ pub(crate) enum Event {
     Confirmed(Result<DiskId, Obstacle>),
     /// The stopped acceptor's directory was renamed, and an empty acceptor is starting.
     SetAside,
-    CannotHeal(String),
+    CannotReplace(String),
     Timer,
 }
 

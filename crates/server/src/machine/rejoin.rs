@@ -76,7 +76,7 @@ impl Rejoin {
     ) -> Option<Wait> {
         if !all_answer {
             self.all_empty_since = None;
-            return Some(Wait::NoQuorumToHeal(Deployment::LikeEtcd));
+            return Some(Wait::NoQuorumToReplace(Deployment::LikeEtcd));
         }
 
         let left = delay.saturating_sub(now - *self.all_empty_since.get_or_insert(now));
@@ -103,11 +103,11 @@ impl Rejoin {
     /// has a quorum, and `delay` has passed since the first such report.
     pub(super) fn wait(&mut self, now: Duration, delay: Duration, report: &Report) -> Option<Wait> {
         if !report.has_quorum {
-            return Some(Wait::NoQuorumToHeal(Deployment::LikeEtcd));
+            return Some(Wait::NoQuorumToReplace(Deployment::LikeEtcd));
         }
 
         let left = delay.saturating_sub(now - *self.confirmed_at.get_or_insert(now));
-        (!left.is_zero()).then_some(Wait::HealDelay(left))
+        (!left.is_zero()).then_some(Wait::ReplacementDelay(left))
     }
 
     /// Restarts both delays, for a new start of the roles. The memory of the cluster is kept.

@@ -1,4 +1,4 @@
-//! The state `Healing` of the server's state machine. It determines when a server replaces its own
+//! The state `Replacing` of the server's state machine. It determines when a server replaces its own
 //! acceptor's empty or corrupt disk. The setting `heal_after` enables this.
 //!
 //! Each round examines the acceptor, asks the other members, and takes one step. A corrupt disk is
@@ -16,8 +16,8 @@ use synod_daemon::RoleStop;
 use synod_protocol::advice::Deployment;
 use synod_protocol::{DiskId, HaltCause};
 
-use crate::healing::directory::Label;
-use crate::healing::{Finding, OwnDisk};
+use crate::self_replacement::directory::Label;
+use crate::self_replacement::{Finding, OwnDisk};
 use crate::wait::Wait;
 
 /// The server's next step.
@@ -35,7 +35,7 @@ pub(super) enum Step {
 }
 
 #[derive(Debug)]
-pub(super) struct Healing {
+pub(super) struct Replacing {
     /// How long to wait before an empty acceptor replaces the lost disk.
     delay: Duration,
     /// The result of examining the acceptor in this round.
@@ -47,9 +47,9 @@ pub(super) struct Healing {
     was_in_use: bool,
 }
 
-impl Healing {
-    pub(super) fn new(delay: Duration) -> Healing {
-        Healing { delay, finding: None, missing: None, was_in_use: false }
+impl Replacing {
+    pub(super) fn new(delay: Duration) -> Replacing {
+        Replacing { delay, finding: None, missing: None, was_in_use: false }
     }
 
     /// Chooses the step after the acceptor was examined. `stop` is the report that the acceptor has
@@ -98,7 +98,7 @@ impl Healing {
                 return Step::Wait(Wait::Unformed);
             }
             Err(Obstacle::NoQuorum | Obstacle::NoCluster) => {
-                return Step::Wait(Wait::NoQuorumToHeal(deployment));
+                return Step::Wait(Wait::NoQuorumToReplace(deployment));
             }
             Err(why) => return Step::Wait(Wait::Obstacle(why)),
         };
@@ -134,6 +134,6 @@ impl Healing {
         let (_, since) = *self.missing.get_or_insert((listed, now));
 
         let left = self.delay.saturating_sub(now - since);
-        if left.is_zero() { step } else { Step::Wait(Wait::HealDelay(left)) }
+        if left.is_zero() { step } else { Step::Wait(Wait::ReplacementDelay(left)) }
     }
 }

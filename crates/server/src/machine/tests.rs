@@ -6,10 +6,10 @@ use synod_protocol::{AcceptorId, ClusterId, DiskId, LearnerId, Profile};
 
 use super::*;
 use crate::composition::Twin;
-use crate::healing::Finding;
 use crate::like_etcd::MemberConfig;
 use crate::like_etcd::decision::tests::home;
 use crate::like_etcd::decision::{Content, Loading};
+use crate::self_replacement::Finding;
 
 /// `states | events | the next state, and the actions`. The first row that fits counts, and any
 /// other pair changes nothing.
@@ -252,7 +252,7 @@ fn only_a_corrupt_journal_or_an_overtaken_replacement_is_set_aside() {
                         is_last: false,
                     }),
                     Event::Examined(Finding {
-                        disk: crate::healing::OwnDisk::Silent,
+                        disk: crate::self_replacement::OwnDisk::Silent,
                         replaces,
                         corrupt: None,
                         has_changed: false,

@@ -49,9 +49,9 @@ impl Topology<'_> {
     fn current(&self, least: Link) -> BTreeSet<LearnerId> {
         let prefix = self.ledger.prefix();
         let has_slots = |acceptor: AcceptorId, applied: Slot| {
-            let is_healed = self.leader.is_some_and(|leader| self.has(least, leader, acceptor));
+            let is_caught_up = self.leader.is_some_and(|leader| self.has(least, leader, acceptor));
             let head = self.ledger.durable(acceptor).map(|durable| durable.head());
-            head.is_some_and(|head| head.floor <= applied.next() && (is_healed || head.held >= prefix))
+            head.is_some_and(|head| head.floor <= applied.next() && (is_caught_up || head.held >= prefix))
         };
         let mut current = BTreeSet::new();
         // A learner may get its slots from a peer, which gets them from another.
@@ -71,8 +71,8 @@ impl Topology<'_> {
         current
     }
 
-    /// The bytes that the leader must still send to heal an acceptor, over an open link.
-    pub(crate) fn unhealed_bytes(&self) -> u64 {
+    /// The bytes that the leader must still send to a lagging acceptor, over an open link.
+    pub(crate) fn missed_bytes(&self) -> u64 {
         let is_reached =
             |id: &&AcceptorId| self.leader.is_some_and(|leader| self.has(Link::Open, leader, **id));
         let heads = self.acceptors.iter().filter(is_reached).filter_map(|id| self.ledger.durable(*id));

@@ -1,4 +1,4 @@
-//! Large values cross narrow links once: in puts, gets, watches, catch-up, healing and Phase 1.
+//! Large values cross narrow links once: in puts, gets, watches, both catch-ups and Phase 1.
 
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};

@@ -68,9 +68,9 @@ fn a_server_replaces_its_disk_only_when_that_is_safe() {
 }
 
 /// Once all are healthy, the cluster must survive the loss of any minority of the others.
-async fn expect_healed(group: &Group, healed: &[usize]) {
+async fn expect_replaced(group: &Group, replaced: &[usize]) {
     group.until_healthy().await;
-    let others = (0..group.count).filter(|index| !healed.contains(index));
+    let others = (0..group.count).filter(|index| !replaced.contains(index));
     others.take(group.count / 2).for_each(|index| group.kill(index));
     group.write().await;
 }
@@ -112,7 +112,7 @@ async fn crashes(group: &Group, own: usize) {
         group.start(victim);
     }
 
-    expect_healed(group, &[own]).await;
+    expect_replaced(group, &[own]).await;
     assert_ne!(group.disk(own).await, old);
     assert_eq!(group.renamed(own), usize::from(is_corrupt));
     assert!(files(group.home(own), ".unused-").is_empty(), "it needs only one new disk");
@@ -137,7 +137,7 @@ async fn overtaken(group: &Group, own: usize) {
     other.insist("add", json!({"peerURLs": [group.members[3].peer_url()], "isLearner": true})).await;
     other.insist("remove", other.id_of(&group.members[3]).await).await;
     group.start(own);
-    expect_healed(group, &[own]).await;
+    expect_replaced(group, &[own]).await;
 }
 
 async fn two_of_three(group: &Group) {
@@ -167,7 +167,7 @@ async fn two_of_five(group: &Group, own: usize) {
         until("health", async || group.members[own].is_healthy().await).await;
     }
     group.start(3);
-    expect_healed(group, &both).await;
+    expect_replaced(group, &both).await;
 }
 
 async fn corrupt_source(group: &Group, own: usize) {
@@ -189,7 +189,7 @@ async fn corrupt_source(group: &Group, own: usize) {
 
     group.lose(own, any_loss());
     group.start(own);
-    expect_healed(group, &[own]).await;
+    expect_replaced(group, &[own]).await;
     assert_eq!(group.client().get("rots").await.unwrap().value.unwrap(), VALUE);
 }
 
@@ -206,7 +206,7 @@ async fn torn_tail(group: &Group, own: usize) {
         .unwrap();
 
     group.start(own);
-    expect_healed(group, &[own]).await;
+    expect_replaced(group, &[own]).await;
     assert_eq!(group.disk(own).await, old);
 }
 
@@ -218,7 +218,7 @@ async fn corrupt_clone(group: &Group, own: usize) {
     group.start_as(3, own);
     expect_refusal(group, 3, "the member's disk is in use").await;
     group.kill(3);
-    expect_healed(group, &[own]).await;
+    expect_replaced(group, &[own]).await;
     assert_eq!(group.disk(own).await, old);
 }
 
@@ -235,7 +235,7 @@ async fn empty_clone(group: &Group, own: usize) {
     }
 
     group.kill(3);
-    expect_healed(group, &[own]).await;
+    expect_replaced(group, &[own]).await;
     assert_eq!(group.disk(own).await, old);
 }
 
@@ -315,7 +315,7 @@ async fn corrupt_again(group: &Group, own: usize) {
     let long_ago = group.home(own).join(format!("{}.corrupt-1-1", acceptor(own)));
     fs::rename(&files(group.home(own), ".corrupt-")[0], long_ago).unwrap();
     group.start(own);
-    expect_healed(group, &[own]).await;
+    expect_replaced(group, &[own]).await;
 }
 
 async fn no_space(group: &Group, own: usize) {

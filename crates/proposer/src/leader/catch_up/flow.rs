@@ -1,15 +1,15 @@
-//! Flow control for healing (catching up) an acceptor on a low-bandwidth link. It applies during a
+//! Flow control for catching up an acceptor on a low-bandwidth link. It applies during a
 //! [transfer](synod_protocol::transport#transfers), which means that a large message to or from
 //! that acceptor is still arriving.
 //!
 //! On such a link, the acceptor may lag merely because its slots are still in transit. So the
 //! leader resends only the slots that are known to be lost. A slot is known to be lost if the
-//! acceptor has voted on a later slot, or if healing had already found it missing before the
+//! acceptor has voted on a later slot, or if catch-up had already found it missing before the
 //! transfer began.
 //!
 //! Batches are pipelined, and sized by the delivery rate as in BBR (Cardwell et al., 2016). This
 //! fills the link, while new slots wait behind only a short queue. Time is counted in *ticks*, one
-//! for each run of healing.
+//! for each run of catch-up.
 
 use std::collections::VecDeque;
 
@@ -24,7 +24,7 @@ const TICKS_PER_BATCH: u64 = 4;
 /// The minimum size of a batch is `heal_bytes` divided by this number.
 const MAX_DIVISOR: u64 = 32;
 
-/// A batch of slots that was sent to heal an acceptor.
+/// A batch of slots that was sent to an acceptor that is behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Batch {
     /// The batch's last slot.
@@ -53,9 +53,9 @@ pub(super) struct Flow {
 
 impl Flow {
     /// The state at the start of a transfer. `expected` is the prefix that the acceptor should hold
-    /// by now, and `batch` is the healing batch in flight, if any.
+    /// by now, and `batch` is the catch-up batch in flight, if any.
     ///
-    /// A batch in flight means that the acceptor was being healed before the transfer began. The
+    /// A batch in flight means that the acceptor was catching up before the transfer began. The
     /// transfer then doesn't explain its lag, so the slots that it lacks up to `expected` count as
     /// lost.
     pub(super) fn new(batch: Option<Batch>, expected: Slot) -> Flow {

@@ -1,4 +1,4 @@
-//! Detects that healing needs a chosen value which is corrupt on all of its *holders*, the
+//! Detects that catch-up needs a chosen value which is corrupt on all of its *holders*, the
 //! acceptors whose held prefix includes the slot. Other acceptors may have voted for the value
 //! without being holders, for example because they lack an earlier slot. So the leader can run
 //! Phase 1 again, to recover the value from their votes.
@@ -21,7 +21,7 @@ pub(super) struct Unreadable {
     corrupt_through: BTreeMap<AcceptorId, Slot>,
     /// For each of those acceptors, the first slot of the latest Fetch that it hasn't answered.
     unanswered: BTreeMap<AcceptorId, Slot>,
-    /// The holders of the slot that healing needs in this tick, if none of them can read it.
+    /// The holders of the slot that catch-up needs in this tick, if none of them can read it.
     /// Otherwise empty.
     failed_holders: BTreeSet<AcceptorId>,
 }
