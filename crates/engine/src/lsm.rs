@@ -68,6 +68,7 @@ mod storage;
 pub(crate) mod stores;
 mod tables;
 mod tree;
+mod verify;
 mod write_lock;
 
 pub use crate::data_dir::STORE_PREFIX;
@@ -79,4 +80,4 @@ pub use owner::{OwnerFile, find_owner};
 pub use snapshot::DiskSnapshot;
 pub use storage::DiskStorage;
 pub use stores::{LsmCheckpointWriter, OpenedDataDir, StoreFactory, open_stores};
-pub use tree::{VerifyReport, verify};
+pub use verify::{VerifyReport, verify};

@@ -13,6 +13,7 @@
 pub(crate) mod condition;
 mod high_water;
 pub(crate) mod poller;
+mod reports;
 pub(crate) mod signing_keys;
 
 use std::collections::BTreeMap;

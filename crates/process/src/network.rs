@@ -15,13 +15,16 @@
 //! | Which cluster version is in force? | `cluster_version.rs` |
 //!
 //! Its handlers are in three files: outbound connections in `dialer.rs`, inbound ones in
-//! `admission.rs`, and open connections, member discovery and gossip here.
+//! `admission.rs`, and open connections and gossip here. `discovery.rs` asks for rosters, and
+//! `duplicate.rs` detects another process with the same ID.
 
 mod admission;
 mod adoption;
 mod callback;
 mod cluster_version;
 mod dialer;
+mod discovery;
+mod duplicate;
 mod handshakes;
 mod membership;
 mod neighbours;
@@ -51,7 +54,7 @@ use crate::host::{ConnectionId, HostCommand};
 use adoption::{Adoption, EARLY_SESSION};
 use callback::Callbacks;
 use cluster_version::{KnownVersion, Reaction};
-use dialer::{Dial, HEAD_START, HELLO_ROUND_TRIPS};
+use dialer::Dial;
 use handshakes::{Handshakes, Purpose, Reply, failure_reason};
 use membership::Membership;
 use neighbours::Neighbours;
@@ -233,8 +236,8 @@ impl Network {
             self.expire_handshakes(now);
             self.dial_due_peers(now, positions);
             self.send_callbacks(now);
-            self.discover_members(now);
-            self.check_successor(now);
+            discovery::discover_members(self, now);
+            discovery::check_successor(self, now);
         }
     }
 
@@ -596,28 +599,6 @@ impl Network {
         self.wake_by(now);
     }
 
-    /// Asks every known address for its roster, if this process may have missed a reconfiguration.
-    /// Otherwise asks only the nodes whose hello is overdue: a reply cuts that short.
-    fn discover_members(&mut self, now: Duration) {
-        let round = self.membership.start_discovery_round(now);
-        self.wake_by(self.membership.discovery_due_at());
-        let Some(is_suspected_stale) = round else { return };
-        if self.is_yielding {
-            self.send_self_check(now);
-        }
-
-        let asked: Vec<NodeId> = if is_suspected_stale || self.is_isolated() {
-            self.cluster().nodes().map(|(node, _)| node).filter(|node| *node != self.node).collect()
-        } else {
-            self.handshakes.hellos_before(now.saturating_sub(self.usual_handshake())).collect()
-        };
-        for node in asked {
-            for address in self.membership.addresses(&self.file, node) {
-                self.fetch_members(now, node, address);
-            }
-        }
-    }
-
     /// Whether the roster could change without this process learning of it. An acceptor learns of
     /// it as long as a daemon is connected, and one without a cluster waits for its operator. Other
     /// roles learn of it from a quorum of acceptors, one of which has voted for the next roster.
@@ -631,87 +612,9 @@ impl Network {
             < quorums.phase1()
     }
 
-    /// A handshake that takes longer is overdue.
-    fn usual_handshake(&self) -> Duration {
-        HEAD_START + HELLO_ROUND_TRIPS * Duration::from_millis(self.round_trips().farthest_ms)
-    }
-
-    /// Asks `to` at this address for its roster, unless such a request is pending. One that is long
-    /// overdue doesn't count: a power cut may have swallowed it together with the hello.
-    fn fetch_members(&mut self, now: Duration, to: NodeId, address: String) {
-        if !self.handshakes.is_fetching_members(to, &address, now.saturating_sub(2 * self.usual_handshake()))
-        {
-            self.greet(now, to, address, Greeting::AskRosters { from: self.node }, Purpose::Members);
-        }
-    }
-
-    fn on_members_reply(&mut self, now: Duration, to: NodeId, address: String, reply: Reply, took: Duration) {
-        let Ok(Greeting::Rosters(reported)) = reply else {
-            return self.on_members_fetched(now, to, address, Err(failure_reason(reply)));
-        };
-
-        let is_foreign =
-            self.identity().cluster.zip(reported.cluster).is_some_and(|(own, other)| own != other);
-        let found = Successor::new(now, to, address.clone(), reported.clone());
-        if self.reason_to_stop(&found).is_some() {
-            self.successor.get_or_insert(found);
-            self.wake_by(now);
-        } else if !is_foreign && reported.rosters.now.is_known() && !self.defers_removal(now, to, &reported) {
-            self.learn_members(now, &reported);
-        }
-
-        self.on_members_fetched(now, to, address, Ok(took));
-    }
-
     /// The newest roster of this process's cluster that it knows, even before adoption.
     fn own_roster(&self) -> &Roster {
         &self.adoption.rosters_of(self.own_cluster()).unwrap_or(self.membership.rosters()).now
-    }
-
-    /// Why this process must stop, if `found` is its cluster's successor.
-    fn reason_to_stop(&self, found: &Successor) -> Option<Halt> {
-        let own = self.own_cluster()?;
-        if self.is_current_address(found.address()) { found.halt(own, self.own_roster()) } else { None }
-    }
-
-    fn check_successor(&mut self, now: Duration) {
-        // The roster may have been corrected since the other cluster was found.
-        let Some(found) = self.successor.take() else { return };
-        let Some(halt) = self.reason_to_stop(&found) else { return };
-
-        // An acceptor isn't connected to the other acceptors.
-        let has_quorum = !matches!(self.node, NodeId::Acceptor(_)) && !self.is_isolated();
-        if found.is_due(now, has_quorum && self.membership.rosters().now.is_known()) {
-            return self.notifications.push_back(Notification::Halt(halt));
-        }
-        self.successor = Some(found);
-        self.wake_by(now + successor::POLL_INTERVAL);
-    }
-
-    /// Whether `reported` would end this acceptor too early (M10). Proposers and learners forget a
-    /// roster when they restart. So until a Phase-2 quorum of the new roster has it on disk, a new
-    /// leader may need this acceptor's promise. Asks the acceptors that haven't confirmed it.
-    fn defers_removal(&mut self, now: Duration, from: NodeId, reported: &Members) -> bool {
-        let NodeIdentity { cluster, disk, .. } = self.durable_identity;
-        let (NodeId::Acceptor(own), Some(disk)) = (self.node, disk) else { return false };
-        let roster = &reported.rosters.now;
-        let is_newer = reported.cluster == cluster && roster.number > self.membership.rosters().now.number;
-        if !is_newer || roster.is_member((own, disk)) {
-            return false;
-        }
-
-        let unconfirmed = self.membership.confirm_removal(from, roster);
-        if roster.quorums.count() - unconfirmed.len() >= roster.quorums.phase2() {
-            return false;
-        }
-
-        for node in unconfirmed.into_iter().map(NodeId::from) {
-            let known = self.membership.addresses(&self.file, node);
-            for address in known.into_iter().chain(roster.addresses.get(&node).cloned()) {
-                self.fetch_members(now, node, address);
-            }
-        }
-        true
     }
 }
 

@@ -18,6 +18,7 @@ macro_rules! in_both_programs {
     };
 }
 
+mod acceptor_catch_up;
 mod backfill;
 mod backups;
 mod client;
@@ -33,7 +34,6 @@ mod extremes;
 mod frames;
 mod gateway;
 mod generations;
-mod catch_up;
 #[path = "../shared/http.rs"]
 mod http;
 mod identity;

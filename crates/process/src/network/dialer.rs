@@ -37,16 +37,10 @@ use tracing::{Level, debug, error, info, warn};
 
 use super::adoption::EARLY_SESSION;
 use super::adoption::Verdict;
-use super::handshakes::{Handshake, Purpose, Reply, failure_reason};
-use super::{Network, Notification};
+use super::handshakes::{HEAD_START, HELLO_ROUND_TRIPS, Handshake, Purpose, Reply, failure_reason};
+use super::{Network, Notification, discovery, duplicate};
 use crate::host::{ConnectionId, HostCommand};
 
-/// The timeout of a hello is never shortened to less than this.
-pub(super) const HEAD_START: Duration = Duration::from_millis(250);
-/// The round trips that a handshake takes. The hello needs two: one to connect, and one for the
-/// exchange. Without TLS, the peer dials back to verify the sender's ID (a *callback*), which needs
-/// two more.
-pub(super) const HELLO_ROUND_TRIPS: u32 = 4;
 
 /// The state of the outbound connection to one node.
 #[derive(Debug, Default)]
@@ -221,9 +215,9 @@ impl Network {
                 return self.try_adopt(now, self.chosen_cluster());
             }
             Purpose::Stop => self.back_off(now, to),
-            Purpose::SelfCheck => self.on_self_check_reply(now, &address, &reply),
+            Purpose::SelfCheck => duplicate::on_self_check_reply(self, now, &address, &reply),
             Purpose::Members => {
-                self.on_members_reply(now, to, address, reply, now.saturating_sub(started_at))
+                discovery::on_members_reply(self, now, to, address, reply, now.saturating_sub(started_at))
             }
             Purpose::Callback(callers) => self.on_callback_reply(now, (to, address), callers, reply),
         }
@@ -316,7 +310,7 @@ impl Network {
         let known = self.adoption.positions_before_dial(positions);
         self.greet(now, to, address, Greeting::Hello(hello), Purpose::Link(known));
 
-        addresses.into_iter().for_each(|other| self.fetch_members(now, to, other));
+        addresses.into_iter().for_each(|other| discovery::fetch_members(self, now, to, other));
     }
 
     /// Handles the reply to a hello, or its failure.
@@ -347,7 +341,7 @@ impl Network {
         {
             // The peer seems to belong to another cluster. Fetch its roster, because only that
             // shows whether its cluster is a successor of this one, or is unrelated.
-            self.fetch_members(now, to, address);
+            discovery::fetch_members(self, now, to, address);
             if let Some(why) = foreign {
                 return self.fail(now, to, connection, DialError::Severe(why));
             }
@@ -362,7 +356,7 @@ impl Network {
                 match handshake::check_reply(&own, &theirs) {
                     Ok(()) if self.is_newer_roster(identity.cluster, theirs.known.0) => {
                         self.dial_of(to).state = State::FetchingRoster { connection, identity, known };
-                        return self.fetch_members(now, to, self.dials[&to].address.clone());
+                        return discovery::fetch_members(self, now, to, self.dials[&to].address.clone());
                     }
                     Ok(()) => return self.verify_peer(now, to, connection, identity, &known),
                     Err(refused) => DialError::Refused(refused.to_string()),
@@ -534,7 +528,7 @@ impl Network {
 
         self.open(now, to, connection);
         self.membership.on_reached(to, &self.dials[&to].address);
-        self.check_for_duplicate(now, to);
+        duplicate::check_for_duplicate(self, now, to);
         let dial = self.dial_of(to);
         info!(peer = %to, address = %dial.address, "connected");
         dial.state = State::Open { since: now };
@@ -611,84 +605,6 @@ impl Network {
 
     fn dial_of(&mut self, to: NodeId) -> &mut Dial {
         self.dials.get_mut(&to).expect("the hellos to a node end when it is no longer dialed")
-    }
-}
-
-/// Yielding to a *duplicate*, which is another process with this process's ID.
-///
-/// When a host is replaced, its proposer and learner have the same IDs as their replacements. If
-/// the old ones still run, the duplicates would keep displacing each other's connections. So the
-/// process that isn't at the roster's address *yields*: it stays disconnected from all members
-/// (rule M10: a removed process must stop taking part). It doesn't exit, because it may be the
-/// replacement, which the roster is about to list.
-impl Network {
-    /// Checks for a duplicate after a link to `peer` has opened. If there is a duplicate, the new
-    /// link may have displaced the duplicate's own link to `peer`.
-    fn check_for_duplicate(&mut self, now: Duration, peer: NodeId) {
-        // Check only if `peer` is an acceptor that was reached at its address in the roster.
-        // Otherwise this process may belong to a copy of the whole cluster that runs at other
-        // addresses. The check would then find this process's counterpart in the original cluster.
-        // But the two connect to different acceptors, so neither needs to yield.
-        let dialed = &self.dials[&peer].address;
-        if matches!(peer, NodeId::Acceptor(_))
-            && self.membership.rosters().now.addresses.get(&peer) == Some(dialed)
-            && self.is_introduced_member(peer, dialed)
-        {
-            self.send_self_check(now);
-        }
-    }
-
-    /// Looks for a duplicate by sending a hello to the address that the roster has for this
-    /// process's ID. Sends nothing if the cluster file has the same address. If the hello reaches
-    /// this process itself, it is left unanswered, so the process doesn't mistake itself for a
-    /// duplicate.
-    pub(super) fn send_self_check(&mut self, now: Duration) {
-        let in_file = self.file.address(self.node);
-        let Some(listed) = self.cluster().address(self.node).filter(|listed| Some(*listed) != in_file) else {
-            return self.stop_yielding(now);
-        };
-
-        let listed = listed.to_string();
-        let hello = self.outbound_hello(self.node);
-        self.greet(now, self.node, listed, Greeting::Hello(hello), Purpose::SelfCheck);
-    }
-
-    fn on_self_check_reply(&mut self, now: Duration, address: &str, reply: &Reply) {
-        let node = self.node;
-        let refusal = HandshakeRefusal::NotServed { refused_by: node, from: node };
-        let has_same_id = matches!(reply, Ok(Greeting::Refused(why)) if *why == refusal);
-        if !has_same_id || !self.is_introduced_member(node, address) {
-            return self.stop_yielding(now);
-        }
-
-        if !self.is_yielding {
-            error!(
-                %node,
-                %address,
-                hint = "if this host was replaced, stop this process",
-                "staying disconnected, because another process runs with this id at the member's listed \
-                 address"
-            );
-        }
-        self.is_yielding = true;
-
-        let members = self.peers.nodes().filter(|peer| !matches!(peer, NodeId::Client(_)));
-        for peer in Vec::from_iter(members) {
-            self.disconnect(now, peer, "another process has the same id as this process");
-        }
-    }
-
-    fn stop_yielding(&mut self, now: Duration) {
-        if self.is_yielding {
-            info!("no other process runs at this member's listed address any more; reconnecting");
-            self.is_yielding = false;
-            self.wake_by(now);
-        }
-    }
-
-    /// Whether the process at `address` has said that it belongs to the adopted cluster.
-    fn is_introduced_member(&self, node: NodeId, address: &str) -> bool {
-        self.adoption.adopted().is_some_and(|own| self.neighbours.introduced_at(node, address) == Some(own))
     }
 }
 

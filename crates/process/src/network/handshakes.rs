@@ -14,6 +14,13 @@ use synod_protocol::{DiskPositions, NodeId};
 
 use crate::host::ConnectionId;
 
+/// The timeout of a hello is never shortened to less than this.
+pub(super) const HEAD_START: Duration = Duration::from_millis(250);
+/// The round trips that a handshake takes. The hello needs two: one to connect, and one for the
+/// exchange. Without TLS, the peer dials back to verify the sender's ID (a *callback*), which needs
+/// two more.
+pub(super) const HELLO_ROUND_TRIPS: u32 = 4;
+
 /// The number of dial attempts that are remembered. A process makes fewer attempts than this within
 /// any timeout, so none is forgotten too early.
 const MAX_RECENT_DIALS: usize = 1_024;
