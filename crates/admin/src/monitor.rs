@@ -15,9 +15,10 @@ mod samples;
 mod throughput;
 mod verdict;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_link::host;
 use synod_protocol::message::Status;
 use synod_protocol::{Cluster, NodeId};
@@ -144,7 +145,7 @@ impl Shared {
     }
 
     fn samples(&self) -> MutexGuard<'_, Samples> {
-        self.samples.lock().expect("nobody panics while holding it")
+        self.samples.lock()
     }
 
     fn record(&self, node: NodeId, answer: PollResult) {

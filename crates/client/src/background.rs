@@ -16,11 +16,12 @@ mod retry_queues;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use synod_link::Affiliation;
 use synod_link::host::{self, Spawner};
 use synod_protocol::Cluster;
@@ -174,7 +175,7 @@ impl Background {
     }
 
     fn cleanups(&self) -> MutexGuard<'_, Cleanups> {
-        self.cleanups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cleanups.lock()
     }
 
     /// Whether any cleanup is waiting for its reply.

@@ -10,9 +10,10 @@
 mod write_set;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use synod_protocol::command::{Record, Refusal};
 use synod_protocol::message::{Consistency, KeyRange};
 use synod_protocol::txn::{Comparison, Condition, Predicate, Step, Txn};
@@ -53,7 +54,7 @@ struct AttemptGuard(Arc<Mutex<Attempt>>);
 
 impl AttemptGuard {
     fn end(&self) -> Attempt {
-        std::mem::replace(&mut *lock(&self.0), Attempt { has_ended: true, ..Attempt::default() })
+        std::mem::replace(&mut *self.0.lock(), Attempt { has_ended: true, ..Attempt::default() })
     }
 }
 
@@ -343,10 +344,6 @@ impl<C: Codec> Namespace<C> {
     }
 }
 
-fn lock(attempt: &Mutex<Attempt>) -> MutexGuard<'_, Attempt> {
-    attempt.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Transaction {
     /// Reads a key. Any change to the key before the commit causes a conflict, including its
     /// creation if it was absent.
@@ -506,7 +503,7 @@ impl Transaction {
     }
 
     fn attempt(&self) -> MutexGuard<'_, Attempt> {
-        lock(&self.attempt)
+        self.attempt.lock()
     }
 
     /// The attempt, unless it has ended.

@@ -8,8 +8,9 @@
 //! and a warning is written before all queued request lines.
 
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// The size limit of the queue of ordinary lines.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
@@ -100,9 +101,10 @@ impl LineQueue {
 
     /// Waits until all lines are written, at most for `timeout`.
     pub(crate) fn flush(&self, timeout: Duration) {
-        drop(
-            self.changed
-                .wait_timeout_while(self.state(), timeout, |state| state.bytes + state.request_bytes > 0),
+        self.changed.wait_while_for(
+            &mut self.state(),
+            |state| state.bytes + state.request_bytes > 0,
+            timeout,
         );
     }
 
@@ -113,10 +115,9 @@ impl LineQueue {
     /// the output works again: a write has succeeded, and both queues are less than half full.
     pub(crate) fn drain(&self, mut write: impl FnMut(&[u8]) -> bool, report_loss: impl Fn(u64)) {
         loop {
-            let waiting = self
-                .changed
-                .wait_while(self.state(), |state| state.lines.is_empty() && state.request_lines.is_empty());
-            let mut state = waiting.unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state();
+            self.changed
+                .wait_while(&mut state, |state| state.lines.is_empty() && state.request_lines.is_empty());
             let is_request = state.lines.is_empty();
             let line =
                 state.lines.pop_front().or_else(|| state.request_lines.pop_front()).unwrap_or_default();
@@ -146,7 +147,7 @@ impl LineQueue {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

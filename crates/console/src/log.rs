@@ -4,10 +4,11 @@
 //! queue, or can't be written, are dropped. The log reports how many once it works again.
 
 use std::io::{self, IsTerminal, Write};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use synod_protocol::printable;
 use synod_protocol::request_log::{AUDIT_CLIENT_TARGET, AUDIT_TARGET, SLOW_TARGET};
 use tracing::{Level, Metadata};
@@ -158,7 +159,7 @@ fn log_exit(text: &str) {
 
 /// Passes each line of a detached log to `destination`, and not to standard error.
 pub fn redirect(destination: Destination) {
-    *NEW_DESTINATION.lock().unwrap_or_else(PoisonError::into_inner) = Some(destination);
+    *NEW_DESTINATION.lock() = Some(destination);
     IS_REDIRECTED.store(true, Ordering::Relaxed);
 }
 
@@ -210,7 +211,7 @@ pub(crate) fn stdout_queue() -> Option<&'static LineQueue> {
 fn write_lines() {
     let mut destination: Destination = Box::new(|line| io::stderr().write_all(line));
     let write = |line: &[u8]| {
-        if let Some(new) = NEW_DESTINATION.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(new) = NEW_DESTINATION.lock().take() {
             destination = new;
         }
         destination(line).is_ok()
@@ -231,7 +232,7 @@ mod tests {
 
     impl Write for Buffer {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().write(bytes)
+            self.0.lock().write(bytes)
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -245,7 +246,7 @@ mod tests {
         let subscriber = tracing_subscriber::fmt().json().with_writer(Mutex::new(buffer.clone())).finish();
         tracing::subscriber::with_default(subscriber, || log_exit(text));
 
-        let entry: Value = serde_json::from_slice(&buffer.0.lock().unwrap()).unwrap();
+        let entry: Value = serde_json::from_slice(&buffer.0.lock()).unwrap();
         entry["fields"].clone()
     }
 

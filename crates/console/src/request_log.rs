@@ -8,10 +8,11 @@
 //! This module also has the switch for the gateway's part of the audit log.
 
 use std::net::IpAddr;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use synod_protocol::cluster::Settings;
 use synod_protocol::request_log::{LoggedKeys, SLOW_TARGET, loggable};
 
@@ -107,8 +108,7 @@ impl SlowLog {
     /// suppressed.
     #[cold]
     pub fn write(&self, request: &Finished<'_>) {
-        let admitted =
-            self.limit.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now(), request);
+        let admitted = self.limit.lock().admit(Instant::now(), request);
         let Some(suppressed) = admitted else { return };
 
         tracing::warn!(
@@ -128,8 +128,7 @@ impl SlowLog {
 
 /// Adds the counters of suppressed slow requests and of dropped log lines to `page`.
 pub fn add_metrics(page: &mut MetricsPage) {
-    let suppressed =
-        SlowLog::get().map_or(0, |log| log.limit.lock().unwrap_or_else(PoisonError::into_inner).suppressed);
+    let suppressed = SlowLog::get().map_or(0, |log| log.limit.lock().suppressed);
     page.counter(
         "process_slow_requests_suppressed_total",
         "Slow requests that the rate limit kept out of the log",

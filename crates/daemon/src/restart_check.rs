@@ -10,9 +10,10 @@
 //! once. A scrape also starts the trials for a later scrape, so a cluster that nobody monitors
 //! makes none.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use synod_link::{FailedTrial, host, try_handshake};
 use synod_process::Network;
 use synod_protocol::{Cluster, FileReport, NodeId, Symptom};
@@ -151,7 +152,7 @@ impl Member {
 
 impl Shared {
     fn findings(&self) -> MutexGuard<'_, Findings> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.findings.lock()
     }
 
     async fn refresh(self: &Arc<Self>, member: &Arc<Member>) {

@@ -10,9 +10,10 @@ mod pass;
 mod reader;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_link::host;
 use synod_process::Maintenance;
 use synod_protocol::cluster::Settings;
@@ -53,7 +54,7 @@ impl ScrubHistory {
     }
 
     fn lock(&self) -> MutexGuard<'_, Results> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

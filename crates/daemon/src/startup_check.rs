@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::thread::{self, ThreadId};
 
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use synod_link::host::{self, Host};
 use synod_link::{CA_FILE, inspect, sockets_of};
 use synod_protocol::cluster::Protection;
@@ -55,7 +56,7 @@ fn this_process() -> ProcessKey {
 
 fn registered() -> MutexGuard<'static, Vec<Weak<StartupCheck>>> {
     static ALL: Mutex<Vec<Weak<StartupCheck>>> = Mutex::new(Vec::new());
-    let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = ALL.lock();
     all.retain(|check| check.strong_count() > 0);
     all
 }

@@ -32,12 +32,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::io;
 use std::ops::Range;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use synod_journal::io_errors::is_missing;
 use synod_journal::{Disk, DiskFile};
 use synod_protocol::metamorphic::Cap;
@@ -49,7 +49,6 @@ use synod_store::history::{
 };
 use tracing::warn;
 
-use crate::integrity::lock;
 use backpressure::{Backpressure, MAX_PENDING_BYTES, MIN_PENDING_BYTES, PAUSE_MS};
 pub use disk_failure::DiskFailure;
 use frame::{FrameHeader, Packer};
@@ -342,7 +341,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         address @ (_, first): PageAddress,
         start: SeekTarget,
     ) -> io::Result<Option<(u64, FrameHeader)>> {
-        let mut headers = lock(&self.headers);
+        let mut headers = self.headers.lock();
         if headers.count > MAX_CACHED_HEADERS.get() {
             *headers = HeaderCache::default();
         }
@@ -365,7 +364,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
 impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
     /// Lists the segments for a scrub to check. Each is checked up to the last page written so far.
     pub fn scrub_targets(&self) -> Vec<ScrubTarget> {
-        let mut file_set = lock(&self.file_set);
+        let mut file_set = self.file_set.lock();
         file_set.scrubbed = file_set.files.iter().map(|file| file.number).collect();
 
         let ends = file_set.files.iter().skip(1).map(|next| next.from.spot).chain([file_set.written_to]);
@@ -377,7 +376,7 @@ impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
     /// The dropped pages may later be fetched from a peer. Returns false if the segment isn't in
     /// use.
     pub fn on_corrupt_file(&self, name: &str) -> bool {
-        let mut file_set = lock(&self.file_set);
+        let mut file_set = self.file_set.lock();
         let mut numbers = file_set.files.iter().map(|file| file.number);
         let found =
             numbers.find(|number| scrub::target_name(*number) == name && file_set.scrubbed.contains(number));
@@ -391,13 +390,13 @@ impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
 
     /// The files that reads have found corrupt since the last call. They are no longer used.
     pub fn take_corrupt_files(&self) -> Vec<String> {
-        std::mem::take(&mut lock(&self.file_set).unreported).into_iter().collect()
+        std::mem::take(&mut self.file_set.lock().unreported).into_iter().collect()
     }
 }
 
 impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
     fn put(&self, page: Page) {
-        let mut file_set = lock(&self.file_set);
+        let mut file_set = self.file_set.lock();
         file_set.times_us.1 = file_set.times_us.1.max(page.head.to.time_us);
         file_set.pending_bytes += page.head.bytes;
         file_set.counted_index_bytes += INDEX_BYTES_PER_PAGE_BYTE * page.head.bytes;
@@ -409,7 +408,7 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         while file_set.must_wait(self.max_pending_bytes, PAUSE_MS) {
             drop(file_set);
             (self.pause)(Duration::from_millis(PAUSE_MS));
-            file_set = lock(&self.file_set);
+            file_set = self.file_set.lock();
         }
 
         while file_set.pending_bytes > self.max_pending_bytes {
@@ -427,33 +426,33 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
     }
 
     fn is_behind(&self) -> bool {
-        lock(&self.file_set).pending_bytes > 4 * WRITE_BYTES
+        self.file_set.lock().pending_bytes > 4 * WRITE_BYTES
     }
 
     fn is_congested(&self, waited_ms: u64) -> bool {
-        lock(&self.file_set).must_wait(self.max_pending_bytes / 2, waited_ms)
+        self.file_set.lock().must_wait(self.max_pending_bytes / 2, waited_ms)
     }
 
     fn truncations(&self) -> u64 {
-        lock(&self.file_set).truncations
+        self.file_set.lock().truncations
     }
 
     fn compact(&self, revision: Revision) {
-        let mut file_set = lock(&self.file_set);
+        let mut file_set = self.file_set.lock();
         file_set.compacted = file_set.compacted.max(revision);
         (self.wake_writer)();
     }
 
     fn keep_for_lists(&self, oldest: Option<Revision>) {
-        lock(&self.file_set).listed = oldest;
+        self.file_set.lock().listed = oldest;
     }
 
     fn older_end(&self) -> Option<OlderEnd> {
-        lock(&self.file_set).older_end()
+        self.file_set.lock().older_end()
     }
 
     fn prepend(&self, pages: Vec<Page>) {
-        let mut file_set = lock(&self.file_set);
+        let mut file_set = self.file_set.lock();
         if !file_set.is_full && file_set.older.is_empty() {
             file_set.older = pages;
             (self.wake_writer)();
@@ -461,7 +460,7 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
     }
 
     fn clear(&self) {
-        let mut file_set = lock(&self.file_set);
+        let mut file_set = self.file_set.lock();
         file_set.drop_files(u64::MAX);
         (file_set.pending, file_set.pending_bytes) = (VecDeque::new(), 0);
         file_set.older.clear();
@@ -469,19 +468,19 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
     }
 
     fn first(&self) -> Option<HistoryPosition> {
-        lock(&self.file_set).first()
+        self.file_set.lock().first()
     }
 
     fn find(&self, start: SeekTarget) -> Result<Page, HistoryReadError> {
         let address @ (number, _) = {
-            let file_set = lock(&self.file_set);
+            let file_set = self.file_set.lock();
             if let Some(page) = file_set.pending_page(start) {
                 return Ok(page.clone());
             }
             file_set.address_before(start).ok_or(HistoryReadError::Forgotten)?
         };
         let read = self.read(address, start);
-        let mut file_set = lock(&self.file_set);
+        let mut file_set = self.file_set.lock();
         let was_failing = std::mem::replace(&mut file_set.is_failing, read.is_err());
         match read {
             Ok(Some(page)) => Ok(page),
@@ -509,7 +508,7 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
     fn find_part(&self, at: EntryOffset, part: Range<usize>) -> Option<(PageHeader, Bytes)> {
         let start = SeekTarget::At(at);
         let address = {
-            let file_set = lock(&self.file_set);
+            let file_set = self.file_set.lock();
             if file_set.pending_page(start).is_some() {
                 return None;
             }
@@ -540,7 +539,7 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
             hint = "check the disk",
             "rebuilding a corrupt file of the history index; no data is lost"
         );
-        lock(&self.file_set).unreported.insert(file);
+        self.file_set.lock().unreported.insert(file);
     }
 
     fn is_index_backlogged(&self) -> bool {
@@ -549,7 +548,7 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
 
     fn is_index_stuck(&self) -> bool {
         self.is_index_backlogged()
-            && (self.index_files.is_failing() || lock(&self.file_set).backpressure.is_disk_full())
+            && (self.index_files.is_failing() || self.file_set.lock().backpressure.is_disk_full())
     }
 
     fn clear_index(&self) {
@@ -557,7 +556,7 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
     }
 
     fn hold(&self, archive: u64, slot: Slot) {
-        lock(&self.file_set).retention.record(archive, slot);
+        self.file_set.lock().retention.record(archive, slot);
         (self.wake_writer)();
     }
 }

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use synod_protocol::scrub::ScrubTarget;
 use xxhash_rust::xxh3::Xxh3;
@@ -54,12 +53,6 @@ pub(crate) fn ensure_intact(is_intact: bool) -> io::Result<()> {
 
 pub(crate) fn mismatch() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "its contents don't match their checksum")
-}
-
-/// Locks `mutex`, and ignores poisoning, because a panic can't leave this crate's data half
-/// changed.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Adds everything that `file` yields to `hash`, in constant memory.

@@ -12,8 +12,9 @@ pub(crate) mod password;
 pub(crate) mod token;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use synod_protocol::metamorphic::Cap;
 use tokio::time::Instant;
 
@@ -22,7 +23,7 @@ use crate::authentication::token::Lifetime;
 use crate::limits::login_rate_limit::LoginRateLimiter;
 use crate::membership::signing_keys::SigningKey;
 use crate::origin::DenialLog;
-use crate::util::{lock, unix_seconds};
+use crate::util::unix_seconds;
 
 /// Once this many tokens are tracked, the expired tokens are pruned before another is added.
 const PRUNE_THRESHOLD: Cap<usize> = Cap::size(1_024, 1..=2);
@@ -100,7 +101,7 @@ impl Logins {
         }
 
         let (mut last_used, is_recent) =
-            (lock(&self.last_used), |last: &Instant| last.elapsed().as_secs() < ttl_s);
+            (self.last_used.lock(), |last: &Instant| last.elapsed().as_secs() < ttl_s);
         if let Some(last) = last_used.get_mut(token).filter(|last| is_recent(last)) {
             *last = Instant::now();
             return true;
@@ -143,10 +144,10 @@ mod tests {
     fn i14_expired_tokens_are_pruned() {
         let logins = Logins::default();
         let long_ago = Instant::now() - std::time::Duration::from_secs(400);
-        lock(&logins.last_used).extend((0..PRUNE_THRESHOLD.get()).map(|token| (token.to_string(), long_ago)));
-        lock(&logins.last_used).insert("in use".into(), Instant::now());
+        logins.last_used.lock().extend((0..PRUNE_THRESHOLD.get()).map(|token| (token.to_string(), long_ago)));
+        logins.last_used.lock().insert("in use".into(), Instant::now());
         assert!(logins.is_fresh("new", aged(0), 300));
-        assert_eq!(lock(&logins.last_used).len(), 2);
+        assert_eq!(logins.last_used.lock().len(), 2);
     }
 
     #[test]

@@ -10,12 +10,10 @@
 //! first page, and the second page has 500 keys, then 9,000 keys follow the second page.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Revision};
-
-use crate::util::lock;
 
 /// The maximum number of cached counts.
 const MAX_COUNTS: usize = 32;
@@ -77,7 +75,7 @@ impl CountCache {
     /// Among the cached counts whose ranges have `rest` as a suffix, returns the count whose range
     /// starts last.
     fn nearest_before(&self, rest: &Count) -> Option<Count> {
-        let counts = lock(&self.0);
+        let counts = self.0.lock();
         counts.iter().filter(|earlier| earlier.has_suffix(rest)).max_by_key(|it| &it.keys.first).cloned()
     }
 
@@ -91,7 +89,7 @@ impl CountCache {
         // messages in memory.
         let keys = KeyRange { first: Bytes::copy_from_slice(first), end: end.map(Bytes::copy_from_slice) };
 
-        let mut counts = lock(&self.0);
+        let mut counts = self.0.lock();
         if counts.len() == MAX_COUNTS {
             counts.pop_front();
         }

@@ -23,16 +23,16 @@ use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_console::memory::MemoryGauge;
 use synod_protocol::fair_scheduling::quantum_bytes;
 use synod_protocol::tuning::Tuning;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::util::lock;
 use ledger::Ledger;
 use quota_total::QuotaTotal;
 use response_budget::ResponseBudget;
@@ -160,7 +160,7 @@ impl Limiters {
     /// Returns a tenant's limiter, and creates it if necessary. The table holds only weak
     /// references, so the limiter is dropped when no request context or memory reservation uses it.
     pub(crate) fn of(self: &Arc<Self>, caller: Caller) -> Arc<CallerLimiter> {
-        let mut callers = lock(&self.callers);
+        let mut callers = self.callers.lock();
         if let Some(limiter) = callers.get(&caller).and_then(Weak::upgrade) {
             return limiter;
         }
@@ -197,7 +197,7 @@ impl Limiters {
 
     /// Whether any large response is being built or sent, or is waiting for memory.
     pub(crate) fn has_large_responses(&self) -> bool {
-        !lock(&self.responses.ledger).is_idle()
+        !self.responses.ledger.lock().is_idle()
     }
 }
 
@@ -205,15 +205,15 @@ impl CallerLimiter {
     /// Whether the tenant has passed the check that it has permission for at least one key, within
     /// the last [`AUTHORIZATION_TTL`].
     pub(crate) fn is_recently_authorized(&self) -> bool {
-        lock(&self.authorized_at).is_some_and(|since| since.elapsed() < AUTHORIZATION_TTL)
+        self.authorized_at.lock().is_some_and(|since| since.elapsed() < AUTHORIZATION_TTL)
     }
 
     pub(crate) fn mark_authorized(&self) {
-        *lock(&self.authorized_at) = Some(Instant::now());
+        *self.authorized_at.lock() = Some(Instant::now());
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        lock(&self.shared.responses.ledger)
+        self.shared.responses.ledger.lock()
     }
 
     /// Whether this tenant holds any part of the response budget.
@@ -230,7 +230,7 @@ impl CallerLimiter {
     /// Records that one of this tenant's responses has made progress, so the queue is still moving.
     pub(crate) fn note_progress(&self) {
         if self.has_share() {
-            *lock(&self.shared.responses.moved_at) = Instant::now();
+            *self.shared.responses.moved_at.lock() = Instant::now();
         }
     }
 
@@ -306,7 +306,7 @@ mod tests {
         let [stays, ..] = callers();
         (0..1_000).for_each(|name| drop(stays.shared.of(Caller::User(name.to_string()))));
         assert!(
-            lock(&stays.shared.callers).len() < 100
+            stays.shared.callers.lock().len() < 100
                 && Arc::ptr_eq(&stays, &stays.shared.of(stays.caller.clone()))
         );
     }

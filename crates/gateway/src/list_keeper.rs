@@ -4,16 +4,15 @@
 //! A learner retains the revision of a list for only a few seconds after each page. After that, a
 //! compaction could make the list fail. A `ListKeeper` prevents this by sending keep-alives.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use synod_client::List;
 use synod_link::host;
 use synod_protocol::Cluster;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
-
-use crate::util::lock;
 
 /// How long the keep-alives continue while the list makes no progress.
 const MAX_STALL: Duration = Duration::from_secs(3_600);
@@ -33,7 +32,7 @@ impl ListKeeper {
         let task = host::spawn(async move {
             loop {
                 sleep(period).await;
-                let (list, since) = lock(&shared).clone();
+                let (list, since) = shared.lock().clone();
                 if since.elapsed() < MAX_STALL {
                     // If a keep-alive fails, the learner may still be able to read the next page
                     // from its history. If not, that read reports the error.
@@ -47,7 +46,7 @@ impl ListKeeper {
     /// Call this after reading a page. It moves the keeper to the list's current position, and
     /// restarts the `MAX_STALL` timer.
     pub(crate) fn follow(&self, list: &List) {
-        *lock(&self.place) = (Arc::new(list.bookmark()), Instant::now());
+        *self.place.lock() = (Arc::new(list.bookmark()), Instant::now());
     }
 }
 

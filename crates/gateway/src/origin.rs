@@ -7,9 +7,10 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use synod_link::LinkError;
 use synod_protocol::printable;
 use tokio::sync::Notify;
@@ -19,7 +20,6 @@ use tracing::warn;
 
 use crate::error::{TooLarge, details, is_denial, is_too_large};
 use crate::read_progress::ReadProgress;
-use crate::util::lock;
 
 /// The period to which the limits on log lines apply.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -142,7 +142,7 @@ impl DenialLog {
     /// Returns `None` if this denial must not be logged. Otherwise returns the number of denials
     /// that were suppressed since the last log message.
     fn admit(&self, user: &str, address: IpAddr) -> Option<u64> {
-        let mut interval = lock(&self.0);
+        let mut interval = self.0.lock();
         if interval.claim_line(user, address) {
             return Some(std::mem::take(&mut interval.unlogged));
         }
@@ -154,7 +154,7 @@ impl DenialLog {
     /// counts towards `MAX_LINES`, like the line for a denial. If it is suppressed, `unlogged`
     /// doesn't increase.
     fn admit_refusal(&self, why: &str, address: IpAddr) -> bool {
-        lock(&self.0).claim_line(why, address)
+        self.0.lock().claim_line(why, address)
     }
 }
 

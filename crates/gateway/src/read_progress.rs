@@ -2,7 +2,7 @@
 //! that has stopped reading.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -10,10 +10,9 @@ use bytes::Bytes;
 use futures::stream;
 use http_body_util::StreamBody;
 use hyper::body::{Body as _, Frame};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::body::Body;
-
-use crate::util::lock;
 
 /// A large response is sent in slices of this size. Each slice that the client reads counts as
 /// progress.
@@ -37,12 +36,12 @@ impl ReadProgress {
     }
 
     pub(crate) fn idle_time(&self) -> Duration {
-        lock(&self.0).elapsed()
+        self.0.lock().elapsed()
     }
 
     /// Records that the client has made progress just now.
     pub(crate) fn note(&self) {
-        *lock(&self.0) = Instant::now();
+        *self.0.lock() = Instant::now();
     }
 
     /// Splits an HTTP/2 response body into slices, and records progress whenever the connection

@@ -13,17 +13,16 @@
 //! permissions.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use synod_client::{CallError, Client, Failure, KeyRange, Revision, WatchEvent};
 use synod_link::host;
 use synod_protocol::message::WatchCursor;
 use synod_protocol::selection::OldValues;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
-
-use crate::util::lock;
 
 /// The changes of one reply.
 #[derive(Debug, Default)]
@@ -92,7 +91,7 @@ struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut polls = lock(&self.registry.0);
+        let mut polls = self.registry.0.lock();
         // An aborted task ends with a delay. Meanwhile, a new poll may have been registered for the
         // same position, and that poll must not be removed.
         if polls.get(&self.position).is_some_and(|poll| poll.ptr_eq(&self.poll)) {
@@ -106,13 +105,13 @@ impl PollRegistry {
     pub(crate) fn has_poll(&self, keys: &KeyRange, old_values: OldValues) -> bool {
         let cursor = WatchCursor::default();
         let first = Position { keys: keys.clone(), old_values, cluster_generation: 0, cursor };
-        let polls = lock(&self.0);
+        let polls = self.0.lock();
         polls.range(first..).next().is_some_and(|(it, _)| it.keys == *keys && it.old_values == old_values)
     }
 
     /// Joins the poll that starts at `position`, or starts such a poll if there is none.
     fn join(self: &Arc<Self>, client: &Client, position: &Position) -> Result<Arc<Poll>, CallError> {
-        if let Some(poll) = lock(&self.0).get(position).and_then(Weak::upgrade) {
+        if let Some(poll) = self.0.lock().get(position).and_then(Weak::upgrade) {
             return Ok(poll);
         }
 
@@ -133,7 +132,7 @@ impl PollRegistry {
             Poll { keys: position.keys.clone(), state, progress_request, task: task.abort_handle() }
         });
 
-        lock(&self.0).insert(position.clone(), Arc::downgrade(&poll));
+        self.0.lock().insert(position.clone(), Arc::downgrade(&poll));
         Ok(poll)
     }
 }
@@ -288,7 +287,7 @@ mod tests {
         let cursor = WatchCursor { revision: Revision(7), more: 1 };
         let (keys, old_values) = (KeyRange::one("b"), OldValues::Omitted);
         let position = Position { keys: keys.clone(), old_values, cluster_generation: 2, cursor };
-        lock(&registry.0).insert(position, Weak::new());
+        registry.0.lock().insert(position, Weak::new());
 
         assert!(registry.has_poll(&keys, old_values), "A8");
         assert!(!registry.has_poll(&keys, OldValues::Included), "I14");

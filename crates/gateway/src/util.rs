@@ -1,12 +1,5 @@
 //! Small helpers that several of the gateway's subsystems share.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex, even if it is poisoned.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The current time in seconds since the Unix epoch.
 pub(crate) fn unix_seconds() -> u64 {
     synod_link::host::unix_time().as_secs()

@@ -14,8 +14,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{ErrorKind, IoSlice, Result};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Capacity, Disk, DiskFile, Error, directory};
 
@@ -80,8 +82,7 @@ struct Writes(Arc<Mutex<Vec<Write>>>);
 
 impl Writes {
     fn lock(&self) -> MutexGuard<'_, Vec<Write>> {
-        // A poisoned lock is harmless, because the list is consistent after every change.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -11,10 +11,11 @@
 
 use std::collections::BTreeMap;
 use std::panic::RefUnwindSafe;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_protocol::policy::{Caller, ClientKnowledge, Ground, Reason, Verdict, judge};
 use synod_protocol::{Cluster, ClusterId, ClusterName, Introduction, NodeId, Profile, Sightings};
 use tokio::sync::Notify;
@@ -136,7 +137,7 @@ impl Affiliation {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Whether a server's data determines the cluster.

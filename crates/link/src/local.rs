@@ -7,8 +7,8 @@
 //! process, so a pipe would bypass the simulated network.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_protocol::{Cluster, LearnerId, NodeId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -37,7 +37,7 @@ struct Route {
 
 fn routes() -> MutexGuard<'static, Vec<Route>> {
     static ROUTES: Mutex<Vec<Route>> = Mutex::new(Vec::new());
-    let mut routes = ROUTES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut routes = ROUTES.lock();
     routes.retain(|route| !route.connections.is_closed());
     routes
 }

@@ -5,10 +5,11 @@
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use rustix::net::Shutdown;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
@@ -29,10 +30,6 @@ const MAX_READ_AHEAD_BYTES: usize = 64 << 10;
 
 /// The TLS session, which both halves share.
 type Tls = Arc<Mutex<Connection>>;
-
-fn lock(tls: &Tls) -> MutexGuard<'_, Connection> {
-    tls.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The read half of any connection.
 #[derive(Debug)]
@@ -212,17 +209,17 @@ impl Reader {
     /// The way in which the client of a gateway has got in.
     pub fn client_identity(&self, cluster: &Cluster) -> ClientIdentity {
         let Some(tls) = self.tls() else { return ClientIdentity::NoCertificate };
-        ClientIdentity::of(lock(tls).peer_certificates().unwrap_or_default(), cluster)
+        ClientIdentity::of(tls.lock().peer_certificates().unwrap_or_default(), cluster)
     }
 
     /// Whether the peer has chosen HTTP by ALPN.
     pub(crate) fn is_http(&self) -> bool {
-        self.tls().is_some_and(|tls| lock(tls).alpn_protocol() == Some(HTTP))
+        self.tls().is_some_and(|tls| tls.lock().alpn_protocol() == Some(HTTP))
     }
 
     /// The certificate of the other side.
     pub(crate) fn certificate(&self) -> Option<CertificateDer<'static>> {
-        lock(self.tls()?).peer_certificates().and_then(|chain| chain.first()).cloned()
+        self.tls()?.lock().peer_certificates().and_then(|chain| chain.first()).cloned()
     }
 }
 
@@ -262,7 +259,7 @@ fn poll_decrypt(
     context: &mut Context<'_>,
     into: &mut ReadBuf<'_>,
 ) -> Poll<io::Result<()>> {
-    let mut tls = lock(tls);
+    let mut tls = tls.lock();
     loop {
         match tls.reader().fill_buf() {
             Ok(bytes) => {
@@ -303,7 +300,7 @@ impl Outgoing {
     /// Accepts as many bytes as it can without waiting, at least one.
     pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let Some(tls) = &self.tls else { return self.half.try_write(slices) };
-        let mut tls = lock(tls);
+        let mut tls = tls.lock();
         self.send(&mut tls)?;
         let taken = tls.writer().write_vectored(slices)?;
         match self.send(&mut tls) {
@@ -314,7 +311,7 @@ impl Outgoing {
 
     /// Writes buffered TLS records to the kernel, as far as that works without waiting.
     pub(crate) fn try_flush(&self) -> io::Result<()> {
-        self.tls.as_ref().map_or(Ok(()), |tls| self.send(&mut lock(tls)))
+        self.tls.as_ref().map_or(Ok(()), |tls| self.send(&mut tls.lock()))
     }
 
     fn send(&self, tls: &mut Connection) -> io::Result<()> {
@@ -364,7 +361,7 @@ impl AsyncWrite for Outgoing {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(tls) = &self.tls {
-            lock(tls).send_close_notify();
+            tls.lock().send_close_notify();
         }
         ready!(self.as_mut().poll_flush(context))?;
         Poll::Ready(self.half.shut_down(Shutdown::Write))

@@ -17,10 +17,10 @@
 pub(crate) mod directory;
 
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Result;
+use parking_lot::Mutex;
 use synod_admin::membership::{Confirmation, Obstacle};
 use synod_link::host;
 use synod_protocol::message::{Formation, Status};
@@ -134,7 +134,7 @@ impl Replacer {
     /// Returns whether the directory has changed since the previous examination, and saves its
     /// state for the next one.
     fn compare_with_last_examination(&self, disk: OwnDisk, now: Fingerprint) -> bool {
-        let mut last_examination = self.last_examination.lock().expect("no holder panics");
+        let mut last_examination = self.last_examination.lock();
         let has_changed = last_examination.as_ref().is_some_and(|(last_disk, last)| {
             // A running acceptor writes its own files, so changed files are ignored unless it was
             // silent both times. It never replaces the directory itself, so that always counts.
@@ -157,7 +157,7 @@ impl Replacer {
         let confirmation = Confirmation::of_others(file, expected, self.id, &self.addresses).await?;
 
         let disk = confirmation.disk();
-        *self.confirmation.lock().expect("no holder panics") = Some(confirmation);
+        *self.confirmation.lock() = Some(confirmation);
         Ok(disk)
     }
 
@@ -175,7 +175,7 @@ impl Replacer {
             server.roles().report_corruption(self.id.into(), name);
         }
 
-        *self.last_examination.lock().expect("no holder panics") = None;
+        *self.last_examination.lock() = None;
         server.start(self.id.into(), self.directory.0.clone());
         Ok(())
     }
@@ -183,7 +183,7 @@ impl Replacer {
     /// Makes one attempt to replace the disk that `confirm` returned. Fails only if the marker file
     /// can't be written.
     pub(crate) async fn replace(&self) -> Result<()> {
-        let confirmation = self.confirmation.lock().expect("no holder panics").take();
+        let confirmation = self.confirmation.lock().take();
         let confirmation = confirmation.expect("the machine asks the others first");
         let lost = confirmation.disk();
         self.on_disk(move |it| it.write_marker(lost)).await?;

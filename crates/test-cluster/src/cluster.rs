@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::fd::AsRawFd;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_admin::bootstrap;
 use synod_client::{BlockingClient, Client, Options};
 use synod_console::file_limit;
@@ -153,7 +153,7 @@ impl TestCluster {
             let all = Vec::from_iter(self.members().map(|member| member.to_string())).join(", ");
             panic!("the test cluster has no member {node}, only {all}");
         };
-        member.lock().unwrap_or_else(PoisonError::into_inner)
+        member.lock()
     }
 }
 

@@ -2,8 +2,9 @@
 //! disks.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_acceptor::{Acceptor, Durable, Record};
 use synod_daemon::{Maintenance, random_u64};
 use synod_learner::Learner;
@@ -32,7 +33,7 @@ impl Votes {
     }
 
     fn disk(&self) -> MutexGuard<'_, (Durable, Option<ClusterVersion>)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn cluster_version(&self) -> Option<ClusterVersion> {

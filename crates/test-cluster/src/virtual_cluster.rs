@@ -7,10 +7,11 @@ mod machine;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_admin::{bootstrap, certificates};
 use synod_client::{Client, Options};
 use synod_daemon::Setup;
@@ -415,7 +416,7 @@ impl VirtualCluster {
     }
 
     fn machines(&self) -> MutexGuard<'_, BTreeMap<NodeId, Machine>> {
-        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machines.lock()
     }
 
     fn with_machine<T>(&self, node: NodeId, work: impl FnOnce(&mut Machine) -> T) -> T {

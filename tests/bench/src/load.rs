@@ -7,13 +7,14 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
@@ -118,7 +119,7 @@ pub(crate) async fn run(
     while let Some(ended) = callers.join_next().await {
         ended?;
     }
-    let measured = lock(&recorder).measured.clone();
+    let measured = recorder.lock().measured.clone();
     ensure!(measured.ok > 0, "no request was answered: {}", measured.first_failure.unwrap_or_default());
     Ok(measured)
 }
@@ -137,7 +138,7 @@ async fn caller(service: Service, case: Case, number: u64, recorder: Arc<Mutex<R
             RequestKind::Lists => service.list(key).await,
         };
         let now = Instant::now();
-        let Recorder { measured, from, until } = &mut *lock(&recorder);
+        let Recorder { measured, from, until } = &mut *recorder.lock();
         match ended {
             Ok(()) if now >= *from && now < *until => {
                 measured.ok += 1;
@@ -154,10 +155,6 @@ async fn caller(service: Service, case: Case, number: u64, recorder: Arc<Mutex<R
         }
         started_at = now;
     }
-}
-
-fn lock(recorder: &Mutex<Recorder>) -> MutexGuard<'_, Recorder> {
-    recorder.lock().expect("no caller panics while it writes")
 }
 
 #[cfg(test)]

@@ -11,9 +11,10 @@
 //!   more.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use synod_link::host::Spawner;
 use synod_protocol::command::{Operation, Record, Refusal};
 use synod_protocol::message::{Consistency, KeyRange};
@@ -86,7 +87,7 @@ pub(crate) fn parse_count(record: Option<&Record>) -> Option<i64> {
 
 impl Additions {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds `delta` to the counter that is stored at `key`, within the deadline of `driver`.

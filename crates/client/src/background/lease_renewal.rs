@@ -15,9 +15,9 @@
 //! not from the deadline that the application has set for its requests.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_protocol::LeaseId;
 use synod_protocol::command::{Operation, Outcome, Refusal, encode_lease_ids};
 use synod_protocol::message::KeyRange;
@@ -151,7 +151,7 @@ struct Renewed {
 
 impl LeaseRenewer {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Starts to renew a lease whose grant was sent at `sent_at`. Returns the lease's status, and

@@ -9,10 +9,11 @@
 //! polled.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use synod_link::host::Spawner;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -28,7 +29,7 @@ pub(crate) struct RetryQueues(Mutex<BTreeMap<Bytes, Weak<Queue>>>);
 
 impl RetryQueues {
     fn queues(&self) -> MutexGuard<'_, BTreeMap<Bytes, Weak<Queue>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether a transaction waits or runs in the queue of this key.

@@ -6,9 +6,10 @@
 //! of TLS handshakes would then prolong the overload that caused them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use synod_protocol::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -37,7 +38,7 @@ impl Crowd {
     /// after `TURN_TIMEOUT`.
     pub(super) async fn turn_to_dial(&self, node: NodeId) -> Option<OwnedSemaphorePermit> {
         let permits = {
-            let mut dials = self.dials.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut dials = self.dials.lock();
             Arc::clone(dials.entry(node).or_insert_with(|| Arc::new(Semaphore::new(MAX_DIALS))))
         };
         timeout(TURN_TIMEOUT, permits.acquire_owned()).await.ok()?.ok()

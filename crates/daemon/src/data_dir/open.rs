@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_journal::Directory;
 use synod_journal::directory::{LOCK, LockedFile};
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, retry_transient};
@@ -24,7 +24,7 @@ use crate::data_dir::{DataDir, is_read_only, lock_holder, roles_in};
 /// refusal with which its peers and health probes are answered in the meantime.
 pub(crate) fn disk_waits() -> MutexGuard<'static, BTreeMap<NodeId, HandshakeRefusal>> {
     static DISK_WAITS: Mutex<BTreeMap<NodeId, HandshakeRefusal>> = Mutex::new(BTreeMap::new());
-    DISK_WAITS.lock().unwrap_or_else(PoisonError::into_inner)
+    DISK_WAITS.lock()
 }
 
 /// Opens the directory at `path` for `node`, and recovers the role's state with `read`. Returns the

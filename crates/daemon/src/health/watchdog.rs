@@ -10,10 +10,11 @@
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use synod_link::host;
 use synod_protocol::NodeId;
 use tokio::time::Instant;
@@ -97,7 +98,7 @@ impl Watchdog {
     /// Takes the duration of the latest completed disk probe. If a probe is hanging, returns its
     /// duration so far.
     pub(crate) fn take_probe(&self) -> Option<Duration> {
-        let mut probe = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut probe = self.0.lock();
         match *probe {
             Probe::Idle => None,
             Probe::Began(at) => Some(at.elapsed()).filter(|waited| *waited > PROBE_INTERVAL),
@@ -156,7 +157,7 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
 /// because a failed sync of its data must end the process (rule S3 of the specification).
 fn probe(lock: &std::path::Path, state: &Weak<Mutex<Probe>>) {
     let Ok(file) = File::open(lock) else { return };
-    let set = |probe| state.upgrade().map(|it| *it.lock().unwrap_or_else(PoisonError::into_inner) = probe);
+    let set = |probe| state.upgrade().map(|it| *it.lock() = probe);
 
     loop {
         thread::sleep(PROBE_INTERVAL);

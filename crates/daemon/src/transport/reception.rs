@@ -6,8 +6,9 @@
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use synod_link::{Accepted, Addressee, Detached, LinkError, LocalPort, Socket, host, with_timeout};
 use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello};
 use synod_protocol::{Cluster, Introduction, NodeId};
@@ -74,11 +75,11 @@ impl Reception {
     }
 
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
-        Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.cluster.lock())
     }
 
     pub(crate) fn set_cluster(&self, cluster: Cluster) {
-        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = cluster.into();
+        *self.cluster.lock() = cluster.into();
     }
 
     /// Runs the handshake of an inbound connection to one of `roles`.

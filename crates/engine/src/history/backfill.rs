@@ -17,17 +17,17 @@ use tracing::warn;
 use super::disk_failure::write_failed;
 use super::frame::Packer;
 use super::writer::{disk_share, frames};
-use super::{FileSet, HistoryFiles, Segment, UNFINISHED_FILE, WRITE_BYTES, if_exists, lock, segment_name};
+use super::{FileSet, HistoryFiles, Segment, UNFINISHED_FILE, WRITE_BYTES, if_exists, segment_name};
 
 impl<D: Disk + Clone> HistoryFiles<D> {
     /// Writes the older pages that `prepend` has queued. Call this after each
     /// [`HistoryFiles::write`]. After a failure, the next call tries again.
     pub fn write_older(&self, now_s: u64) -> Result<()> {
-        if lock(&self.file_set).older.is_empty() {
+        if self.file_set.lock().older.is_empty() {
             return Ok(());
         }
 
-        let _only_writer = lock(&self.next);
+        let _only_writer = self.next.lock();
         let Some((mut segment, pages)) = self.plan_older(self.disk.capacity(), now_s) else { return Ok(()) };
         let mut disk = self.disk.clone();
         segment.bytes = self.write_segment(&mut disk, segment.number, &pages).map_err(|error| {
@@ -38,15 +38,15 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         segment.synced_bytes = segment.bytes;
 
         // Evict cached headers, because a dropped segment may have had the same number.
-        lock(&self.headers).indexes.retain(|(number, _), _| *number != segment.number);
-        lock(&self.file_set).record_prepended(segment);
+        self.headers.lock().indexes.retain(|(number, _), _| *number != segment.number);
+        self.file_set.lock().record_prepended(segment);
         Ok(())
     }
 
     /// Returns the segment to write and its pages, oldest first. Pages beyond the retention limits
     /// are discarded.
     fn plan_older(&self, capacity: Capacity, now_s: u64) -> Option<(Segment, Vec<Page>)> {
-        let mut file_set = lock(&self.file_set);
+        let mut file_set = self.file_set.lock();
         let next = *file_set.files.front()?;
 
         // Discard the fetched pages if they don't end where the history begins. That happens if the

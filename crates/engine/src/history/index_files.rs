@@ -9,14 +9,14 @@
 use std::collections::BTreeMap;
 use std::io::{IoSlice, Result};
 use std::ops::Range;
-use std::sync::Mutex;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use synod_journal::{Disk, DiskFile};
 use synod_store::history::EntryOffset;
 use tracing::warn;
 
-use super::{if_exists, lock};
+use super::if_exists;
 
 pub(super) const INDEX_PREFIX: &str = "index-";
 
@@ -57,7 +57,7 @@ pub(super) fn file_name(number: u64) -> String {
 
 impl IndexFiles {
     pub(super) fn put(&self, run: Bytes, end: EntryOffset) -> u64 {
-        let mut runs = lock(&self.0);
+        let mut runs = self.0.lock();
         runs.last_number += 1;
         let number = runs.last_number;
         runs.extents.insert(number, Extent { end, bytes: run.len() as u64 });
@@ -67,23 +67,23 @@ impl IndexFiles {
 
     /// Marks all runs as obsolete, so that the next write removes them.
     pub(super) fn clear(&self) {
-        lock(&self.0).extents.values_mut().for_each(|run| run.end = EntryOffset::default());
+        self.0.lock().extents.values_mut().for_each(|run| run.end = EntryOffset::default());
     }
 
     pub(super) fn sizes(&self) -> IndexSizes {
-        IndexSizes(lock(&self.0).extents.values().copied().collect())
+        IndexSizes(self.0.lock().extents.values().copied().collect())
     }
 
     pub(super) fn is_failing(&self) -> bool {
-        lock(&self.0).is_failing
+        self.0.lock().is_failing
     }
 
     pub(super) fn unwritten_bytes(&self) -> u64 {
-        lock(&self.0).unwritten.values().map(|run| run.len() as u64).sum()
+        self.0.lock().unwritten.values().map(|run| run.len() as u64).sum()
     }
 
     pub(super) fn read(&self, mut disk: impl Disk, number: u64, range: Range<usize>) -> Option<Bytes> {
-        if let Some(run) = lock(&self.0).unwritten.get(&number) {
+        if let Some(run) = self.0.lock().unwritten.get(&number) {
             return Some(run.slice(range));
         }
         let mut bytes = vec![0; range.len()];
@@ -95,32 +95,34 @@ impl IndexFiles {
     /// of the history. After an error, unwritten runs stay in memory until the next call.
     pub(super) fn write(&self, disk: &mut impl Disk, first: EntryOffset) {
         let written = self.remove_before(disk, first).and_then(|()| self.write_new(disk));
-        let was_failing = std::mem::replace(&mut lock(&self.0).is_failing, written.is_err());
+        let was_failing = std::mem::replace(&mut self.0.lock().is_failing, written.is_err());
         if !was_failing && let Err(error) = written {
             warn!(%error, "can't write the history index; reads at old revisions may be slow");
         }
     }
 
     fn remove_before(&self, disk: &mut impl Disk, first: EntryOffset) -> Result<()> {
-        let obsolete: Vec<u64> = lock(&self.0)
+        let obsolete: Vec<u64> = self
+            .0
+            .lock()
             .extents
             .iter()
             .filter(|(_, run)| run.end <= first)
             .map(|(number, _)| *number)
             .collect();
         for number in obsolete {
-            lock(&self.0).unwritten.remove(&number);
+            self.0.lock().unwritten.remove(&number);
             if_exists(disk.remove(&file_name(number)))?;
-            lock(&self.0).extents.remove(&number);
+            self.0.lock().extents.remove(&number);
         }
         Ok(())
     }
 
     fn write_new(&self, disk: &mut impl Disk) -> Result<()> {
-        let unwritten = lock(&self.0).unwritten.clone();
+        let unwritten = self.0.lock().unwritten.clone();
         for (number, run) in unwritten {
             disk.create(&file_name(number))?.write_at(0, &mut [IoSlice::new(&run)])?;
-            lock(&self.0).unwritten.remove(&number);
+            self.0.lock().unwritten.remove(&number);
         }
         Ok(())
     }

@@ -16,9 +16,7 @@ use tracing::warn;
 use super::disk_failure::{sync_failed, write_failed};
 use super::frame::{Frame, Packer};
 use super::index_files::IndexSizes;
-use super::{
-    FileSet, HistoryFiles, INDEX_INTERVAL_BYTES, Segment, WRITE_BYTES, if_exists, lock, segment_name,
-};
+use super::{FileSet, HistoryFiles, INDEX_INTERVAL_BYTES, Segment, WRITE_BYTES, if_exists, segment_name};
 
 /// A segment is closed once its pages total this many bytes, or an eighth of the history's size if
 /// that is less.
@@ -65,14 +63,14 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     /// 1970. A failed call should be retried later, except after a
     /// [`DiskFailure`](super::DiskFailure).
     pub fn write(&self, now_s: u64) -> Result<()> {
-        let ((next, packer), mut disk) = (&mut *lock(&self.next), self.disk.clone());
+        let ((next, packer), mut disk) = (&mut *self.next.lock(), self.disk.clone());
         let capacity = disk.capacity();
         let max_bytes = self.max_bytes.min(disk_share(capacity));
         let budget = Budget { bytes: max_bytes, min_age_s: self.min_age_s, capacity };
 
         let index = self.index_files.sizes();
         let (retention, bytes, dropped, mut pages) = {
-            let mut file_set = lock(&self.file_set);
+            let mut file_set = self.file_set.lock();
             (
                 file_set.retention.unsaved(now_s),
                 file_set.trim(budget, &index, now_s),
@@ -89,13 +87,13 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         }
         for number in dropped {
             if_exists(disk.remove(&segment_name(number)))?;
-            lock(&self.file_set).dropped.retain(|other| *other != number);
+            self.file_set.lock().dropped.retain(|other| *other != number);
         }
 
         let (file_bytes, mut open) = ((max_bytes.max(bytes) / 8).min(FILE_BYTES.get()), None);
         let mut pages = &*pages.make_contiguous();
         while let Some(page) = pages.first() {
-            let last = lock(&self.file_set).files.back().copied();
+            let last = self.file_set.lock().files.back().copied();
             if last.is_none() && page.head.from.spot > (Slot::FIRST, 0) {
                 *next = NUMBERS_FOR_BACKFILL.max(*next);
             }
@@ -115,11 +113,11 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 });
 
             // A new segment reuses the file of the last dropped segment, if that file was kept.
-            let recycled = lock(&self.file_set).recycled.take_if(|_| file.bytes == 0);
+            let recycled = self.file_set.lock().recycled.take_if(|_| file.bytes == 0);
             if let Some(recycled) = recycled {
                 match disk.rename(&segment_name(recycled.number), &segment_name(file.number)) {
                     Ok(()) => file.created_s = recycled.created_s,
-                    Err(_) => lock(&self.file_set).dropped.push(recycled.number),
+                    Err(_) => self.file_set.lock().dropped.push(recycled.number),
                 }
             }
 
@@ -131,7 +129,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             let run = frames(run, file.bytes, Some(&mut *packer).filter(|_| self.is_packing.load(Relaxed)));
             let written = append(&mut disk, &mut open, file, &run);
 
-            let mut file_set = lock(&self.file_set);
+            let mut file_set = self.file_set.lock();
             if let Err(error) = &written {
                 file_set.backpressure.on_write_failed(is_full(error));
             }
@@ -142,11 +140,11 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             }
         }
 
-        let first = lock(&self.file_set).first();
+        let first = self.file_set.lock().first();
         self.index_files.write(&mut disk, first.map_or((Slot(u64::MAX), 0), |first| first.spot));
         if let Some(retention) = retention {
             retention.save(&mut disk).map_err(write_failed)?;
-            lock(&self.file_set).retention.record_saved(&retention, now_s);
+            self.file_set.lock().retention.record_saved(&retention, now_s);
         }
         Ok(())
     }
@@ -157,7 +155,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         self.write(now_s)?;
         self.sync_segments(1)?;
         let has_files = {
-            let file_set = lock(&self.file_set);
+            let file_set = self.file_set.lock();
             !file_set.files.is_empty() && !file_set.is_short_lived()
         };
         if has_files { self.disk.clone().sync_directory().map_err(write_failed) } else { Ok(()) }
@@ -173,7 +171,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     /// Syncs the segments that have at least `min_bytes` of unsynced data.
     fn sync_segments(&self, min_bytes: u64) -> Result<()> {
         let unsynced: Vec<Segment> = {
-            let file_set = lock(&self.file_set);
+            let file_set = self.file_set.lock();
             if file_set.is_short_lived() {
                 return Ok(());
             }
@@ -189,7 +187,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         for Segment { number, bytes, .. } in &unsynced {
             if_exists(disk.open(&segment_name(*number)))?
                 .map_or(Ok(()), |mut file| file.sync().map_err(sync_failed))?;
-            let files = &mut lock(&self.file_set).files;
+            let files = &mut self.file_set.lock().files;
             let synced = files.iter_mut().rfind(|file| file.number == *number);
             synced.into_iter().for_each(|file| file.synced_bytes = file.synced_bytes.max(*bytes));
         }

@@ -12,13 +12,13 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use synod_protocol::message::KeyRange;
 use synod_store::EmptyRanges;
 
 use super::overlay::Overlay;
-use crate::integrity::lock;
 
 /// One in this many deletes triggers a *probe*: a short scan that looks for a gap at the deleted
 /// key.
@@ -77,7 +77,7 @@ impl Gaps {
     }
 
     fn accept_reports(&mut self, live: &Overlay) {
-        let reported = std::mem::take(&mut *lock(&self.reported));
+        let reported = std::mem::take(&mut *self.reported.lock());
         for gap in reported.ranges() {
             let before = self.known.clone();
             self.known.add(gap.borrowed());
@@ -100,7 +100,7 @@ impl Gaps {
 
 impl SnapshotGaps {
     pub(super) fn known(&self) -> EmptyRanges {
-        lock(&self.known).clone()
+        self.known.lock().clone()
     }
 
     /// Records that the snapshot has no key from `first` up to and including `last`.
@@ -108,7 +108,7 @@ impl SnapshotGaps {
         let first = lowest_key(first);
         let end = lowest_key(Bound::Excluded(last));
         for ranges in [&self.known, &self.reported] {
-            lock(ranges).add(KeyRange { first: &first[..], end: Some(&end[..]) });
+            ranges.lock().add(KeyRange { first: &first[..], end: Some(&end[..]) });
         }
     }
 }

@@ -8,11 +8,11 @@
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::integrity::lock;
+use parking_lot::{Condvar, Mutex};
 
 /// A read that takes longer is *slow*: it has waited for the disk.
 const CACHE_HIT_TIME: Duration = Duration::from_micros(60);
@@ -147,7 +147,7 @@ impl ReaderPool {
 
     /// Offers `work` to `count` more readers, and starts those that are missing.
     fn offer(&self, work: Work, count: usize) {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         state.offers.extend(std::iter::repeat_n(work, count));
         let missing = (state.offers.len() + state.busy).saturating_sub(state.readers);
         state.readers += missing;
@@ -163,22 +163,22 @@ impl ReaderPool {
                 .spawn(move || shared.serve())
                 .is_err()
             {
-                lock(&self.shared.state).readers -= 1;
+                self.shared.state.lock().readers -= 1;
             }
         }
     }
 
     /// Withdraws the offers that no reader has taken, and waits for the busy readers.
     fn wait_for_readers(&self) {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         state.offers.clear();
-        drop(self.shared.is_done.wait_while(state, |state| state.busy > 0));
+        self.shared.is_done.wait_while(&mut state, |state| state.busy > 0);
     }
 }
 
 impl Drop for ReaderPool {
     fn drop(&mut self) {
-        lock(&self.shared.state).is_closed = true;
+        self.shared.state.lock().is_closed = true;
         self.shared.has_work.notify_all();
     }
 }
@@ -196,8 +196,8 @@ impl Shared {
     /// Waits for work. Returns `None` if the reader should exit.
     fn take_offer(&self) -> Option<Work> {
         let is_idle = |state: &mut State| state.offers.is_empty() && !state.is_closed;
-        let waited = self.has_work.wait_timeout_while(lock(&self.state), IDLE_TIME, is_idle);
-        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
+        self.has_work.wait_while_for(&mut state, is_idle, IDLE_TIME);
 
         let work = state.offers.pop();
         if work.is_some() {
@@ -214,7 +214,7 @@ struct Busy<'a>(&'a Shared);
 
 impl Drop for Busy<'_> {
     fn drop(&mut self) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.busy -= 1;
         if state.busy == 0 {
             self.0.is_done.notify_one();

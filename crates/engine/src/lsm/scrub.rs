@@ -11,8 +11,9 @@
 //! S11 of the specification).
 
 use std::io::Read;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use synod_journal::directory::replace_file;
 use synod_protocol::scrub::ScrubTarget;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
@@ -21,7 +22,7 @@ use super::manifest::{self, CURRENT, TABLES};
 use super::owner::OwnerFile;
 use super::tree::Tree;
 use crate::data_dir::OWNER;
-use crate::integrity::{Integrity, Remedy, ensure_intact, hash_all, lock};
+use crate::integrity::{Integrity, Remedy, ensure_intact, hash_all};
 
 /// The file in a store that lists the ids of the corrupt tables, one per line.
 const CORRUPT_TABLES: &str = "corrupt-tables";
@@ -47,7 +48,7 @@ struct Store {
 impl StoreIntegrity {
     /// Records that an intact `owner` file names the store of `tree`.
     pub(super) fn on_owner(&self, tree: &Tree) {
-        let mut store = lock(&self.0);
+        let mut store = self.0.lock();
         match &mut *store {
             Some(store) if store.tree.folder() == tree.folder() => store.is_owner_corrupt = false,
             Some(_) | None => *store = Some(Store::new(tree)),
@@ -55,11 +56,11 @@ impl StoreIntegrity {
     }
 
     pub(super) fn is_owner_corrupt(&self) -> bool {
-        lock(&self.0).as_ref().is_some_and(|store| store.is_owner_corrupt)
+        self.0.lock().as_ref().is_some_and(|store| store.is_owner_corrupt)
     }
 
     pub(super) fn has_corrupt_table(&self) -> bool {
-        lock(&self.0).as_ref().and_then(Store::corrupt_table).is_some()
+        self.0.lock().as_ref().and_then(Store::corrupt_table).is_some()
     }
 
     /// The scrub target for a table. If a table that was listed as corrupt passes the check, it is
@@ -71,7 +72,7 @@ impl StoreIntegrity {
         let verify = move |file: &mut dyn Read, size| {
             verify(file, size)?;
             if let Some(shared) = shared.upgrade()
-                && let Some(store) = &mut *lock(&shared)
+                && let Some(store) = &mut *shared.lock()
                 && store.table_id(&table).is_some_and(|id| store.tree.tables().corrupt_ids().remove(&id))
             {
                 store.save_corrupt_tables();
@@ -84,7 +85,7 @@ impl StoreIntegrity {
 
 impl Integrity for StoreIntegrity {
     fn targets(&self, remedy: Remedy) -> Vec<ScrubTarget> {
-        let Some(store) = &mut *lock(&self.0) else { return Vec::new() };
+        let Some(store) = &mut *self.0.lock() else { return Vec::new() };
         if remedy == Remedy::Snapshot {
             let tables = store.tree.tables();
             return tables
@@ -104,7 +105,7 @@ impl Integrity for StoreIntegrity {
     }
 
     fn on_corrupt_file(&self, name: &str) -> bool {
-        let Some(store) = &mut *lock(&self.0) else { return false };
+        let Some(store) = &mut *self.0.lock() else { return false };
         if name == OWNER {
             store.is_owner_corrupt = true;
             return true;
@@ -129,7 +130,7 @@ impl Integrity for StoreIntegrity {
     }
 
     fn corruption(&self) -> Option<(String, Remedy)> {
-        let Some(store) = &*lock(&self.0) else { return None };
+        let Some(store) = &*self.0.lock() else { return None };
         if let Some(id) = store.corrupt_table() {
             return Some((store.table_name(id), Remedy::Snapshot));
         }

@@ -56,7 +56,7 @@ struct Span {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Spans> {
-        crate::integrity::lock(&self.0)
+        self.0.lock()
     }
 }
 

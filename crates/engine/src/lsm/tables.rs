@@ -9,10 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use lsm_tree::{AbstractTree, AnyTree, SeqNo, UserKey, UserValue};
+use parking_lot::{Mutex, MutexGuard};
 use synod_store::Record;
 
 use super::background_drop::drop_in_background;
@@ -21,7 +22,6 @@ use super::internals::{self, Filter, InternalValue, KeyRange, Table};
 use super::long_keys::{self, STEM_BYTES, Unpacker};
 use super::run_heap::RunHeap;
 use super::{block_prefix, encoding};
-use crate::integrity::lock;
 
 /// A table's blocks count as large if they have this size on average. Reads of small records then
 /// avoid loading whole blocks.
@@ -63,7 +63,7 @@ impl Tables {
     }
 
     pub(super) fn corrupt_ids(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        lock(&self.corrupt_ids)
+        self.corrupt_ids.lock()
     }
 
     /// A corrupt table that is part of this view, if any. `corrupt_ids` may also list tables that

@@ -16,14 +16,15 @@ mod merging;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::{BlockSizePolicy, CompressionPolicy, PinningPolicy};
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, SeqNo, SequenceNumberCounter};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_missing};
@@ -44,7 +45,6 @@ use super::spilled_index::SpilledIndex;
 use super::tables::Tables;
 use super::write_lock::WriteLock;
 use crate::data_dir::should_abandon_write;
-use crate::integrity::lock;
 
 /// The maximum number of table files that are open at once.
 const MAX_OPEN_FILES: u64 = 400;
@@ -250,7 +250,7 @@ impl Tree {
     }
 
     fn inner(&self) -> RwLockReadGuard<'_, AnyTree> {
-        self.0.tree.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.tree.read()
     }
 
     /// Pauses a merge that isn't urgent after every `SYNC_BYTES`, to leave the disk and the CPU to
@@ -272,13 +272,13 @@ impl Tree {
 
     /// Whether the running merge is a rewrite of the whole tree.
     pub(super) fn is_rewriting(&self) -> bool {
-        lock(&self.0.rewriting).is_some()
+        self.0.rewriting.lock().is_some()
     }
 
     /// Aborts a rewrite before it fills the disk, if other writes have used up the free space that
     /// it needs.
     fn check_free_space(&self) -> io::Result<()> {
-        let Some(RunningRewrite { first_table, copy_bytes }) = *lock(&self.0.rewriting) else {
+        let Some(RunningRewrite { first_table, copy_bytes }) = *self.0.rewriting.lock() else {
             return Ok(());
         };
         let written = self.unpublished(first_table).filter_map(|table| Some(table.metadata().ok()?.len()));
@@ -364,7 +364,7 @@ impl Tree {
     }
 
     pub(super) fn replace_spilled_index(&self, index: Option<SpilledIndex>) -> Option<SpilledIndex> {
-        std::mem::replace(&mut lock(&self.0.spilled_index), index)
+        std::mem::replace(&mut self.0.spilled_index.lock(), index)
     }
 
     /// Whether so many runs are waiting for a merge that merging is urgent.
@@ -393,7 +393,7 @@ impl Tree {
     pub(super) fn set_indexed(&self, is_indexed: bool) {
         let _write_lock = self.0.write_lock.for_batch(0);
         let tables = Tables::of(&self.inner(), Some(&self.tables()), is_indexed, self.0.max_key_bytes);
-        *lock(&self.0.tables) = Arc::new(tables);
+        *self.0.tables.lock() = Arc::new(tables);
     }
 
     /// Removes everything.
@@ -470,12 +470,12 @@ impl Tree {
 
     /// The currently published tables.
     pub(super) fn tables(&self) -> Arc<Tables> {
-        Arc::clone(&lock(&self.0.tables))
+        Arc::clone(&self.0.tables.lock())
     }
 
     /// The number and checksum of the published manifest.
     pub(super) fn published_manifest(&self) -> Option<(u64, u128)> {
-        *lock(&self.0.current)
+        *self.0.current.lock()
     }
 
     /// The number of the manifest that `current` names. This blocks while that file is being
@@ -494,9 +494,9 @@ impl Tree {
             let synced = sync(&manifest::path(self.folder(), newer.manifest()));
             synced.map_err(|error| EngineError::Halfway(Box::new(error)))?;
             let current = manifest::read_current(self.folder()).ok().flatten();
-            *lock(&self.0.current) = current;
+            *self.0.current.lock() = current;
         }
-        *lock(&self.0.tables) = Arc::new(newer);
+        *self.0.tables.lock() = Arc::new(newer);
         Ok(tree.get_version_history_lock().maintenance(self.folder(), SeqNo::MAX)?)
     }
 

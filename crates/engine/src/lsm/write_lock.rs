@@ -10,7 +10,8 @@
 //! 2012).
 
 use std::io;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 #[derive(Default)]
 pub(super) struct WriteLock {
@@ -49,12 +50,11 @@ enum Holder {
 pub(super) struct Guard<'a>(&'a WriteLock, Holder);
 
 impl WriteLock {
-    /// Waits until `is_ready` holds, and returns the locked state. Poisoning is ignored, because a
-    /// panic can't leave the state half changed.
+    /// Waits until `is_ready` holds, and returns the locked state.
     fn wait_until(&self, is_ready: impl Fn(&mut State) -> bool) -> MutexGuard<'_, State> {
-        let WriteLock { state, changed } = self;
-        let state = state.lock().unwrap_or_else(PoisonError::into_inner);
-        changed.wait_while(state, |state| !is_ready(state)).unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, |state| !is_ready(state));
+        state
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -7,14 +7,14 @@
 //! only in this cache.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::authentication::password::{is_bcrypt, run_blocking};
-use crate::util::lock;
+use parking_lot::Mutex;
 use synod_client::rights::{EtcdPassword, Secret};
 use synod_client::{CallError, Client, Consistency};
 use synod_protocol::command::AdminCommand;
+
+use crate::authentication::password::{is_bcrypt, run_blocking};
 
 /// The timeout of each request that a login makes to store its bcrypt hash in the cluster. It is
 /// short because a login must also succeed while the cluster has no leader.
@@ -31,7 +31,7 @@ impl BcryptCache {
         if is_bcrypt(cluster_hash) {
             return Some(cluster_hash.clone());
         }
-        let hashes = lock(&self.0);
+        let hashes = self.0.lock();
         hashes
             .get(user)
             .filter(|(cached, _)| cached == cluster_hash)
@@ -71,7 +71,7 @@ impl BcryptCache {
         if self.get(user, &argon2_hash).is_none()
             && let Ok(Ok(hash)) = run_blocking(|| bcrypt::hash(password, EtcdPassword::COST)).await
         {
-            lock(&self.0).insert(user.into(), (argon2_hash.clone(), Secret(hash)));
+            self.0.lock().insert(user.into(), (argon2_hash.clone(), Secret(hash)));
         }
 
         // If `stored` is `None`, the cluster can store a bcrypt hash and has none yet, so send it.

@@ -32,11 +32,12 @@
 //! that it checks the token.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use parking_lot::Mutex;
 use synod_client::rights::{Actor, Rights};
 use synod_client::{CallError, Client, Consistency};
 use synod_link::ClientIdentity;
@@ -50,7 +51,6 @@ use crate::error::EtcdError;
 use crate::membership::Membership;
 use crate::membership::signing_keys::SigningKey;
 use crate::settings::REQUEST_TIMEOUT;
-use crate::util::lock;
 
 /// The headers that can carry a token: `token` in gRPC, and `Authorization` in JSON.
 static TOKEN_HEADERS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
@@ -194,8 +194,8 @@ impl Authenticator {
     /// Looks up a token that was verified earlier. Returns `None` if the cached view is outdated or
     /// hasn't verified this token.
     fn verified(&self, text: &str) -> Option<(Arc<AuthView>, (Actor, Lifetime))> {
-        let view = lock(&self.view).clone().filter(|view| view.epoch == self.membership.poller().epoch())?;
-        let valid = lock(&view.verified).get(text).cloned()?;
+        let view = self.view.lock().clone().filter(|view| view.epoch == self.membership.poller().epoch())?;
+        let valid = view.verified.lock().get(text).cloned()?;
         Some((view, valid))
     }
 
@@ -222,7 +222,7 @@ impl Authenticator {
                 Actor::Login { user, since: Some(since) }
             };
 
-            let mut verified = lock(&view.verified);
+            let mut verified = view.verified.lock();
             if verified.len() == MAX_VERIFIED {
                 verified.clear();
             }
@@ -230,7 +230,7 @@ impl Authenticator {
             Some((actor, lifetime))
         };
 
-        let cached = if is_restricted_by_cert { None } else { lock(&self.view).clone() };
+        let cached = if is_restricted_by_cert { None } else { self.view.lock().clone() };
         let view = match cached.and_then(|view| Some((check(&view, &view.keys)?, view))) {
             Some((valid, view)) if view.epoch == poller.epoch() => return Ok((view, Some(valid))),
 
@@ -250,7 +250,7 @@ impl Authenticator {
                 Ok(fresh) => fresh,
                 // The read has failed, and this thread has no cached view yet. (Each thread reads
                 // its own view on first use.) Fall back to a stale read, which needs no quorum.
-                Err(error) if lock(&self.view).is_none() => {
+                Err(error) if self.view.lock().is_none() => {
                     let view = Arc::new(self.read(self.admin_client.rights_with(Consistency::Stale)).await?);
                     return check(&view, &view.keys).map(|valid| (view, Some(valid))).ok_or(error);
                 }
@@ -298,14 +298,14 @@ impl Authenticator {
         let read = async {
             let _guard = self.read_lock.lock().await;
             loop {
-                let known = lock(&self.view).clone();
+                let known = self.view.lock().clone();
                 if let Some(view) =
                     known.filter(|view| view.read_at > requested_at && view.epoch == poller.epoch())
                 {
                     return Ok(view);
                 }
                 let view = self.read(self.admin_client.rights()).await?;
-                *lock(&self.view) = Some(view.into());
+                *self.view.lock() = Some(view.into());
             }
         };
 

@@ -5,7 +5,7 @@
 //! Each argument is an address to listen on, and is served by its own thread.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::channel::mpsc::{UnboundedSender, unbounded};
@@ -14,6 +14,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Request, Response};
+use parking_lot::Mutex;
 use prost::Message;
 use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use synod_gateway::api::etcdserverpb::{
@@ -104,7 +105,7 @@ fn put() -> Bytes {
     let kv = Some(KeyValue { mod_revision: revision, ..record(256) });
     let events = vec![Event { kv, prev_kv: Some(record(256)), ..Default::default() }];
     let shared = WatchResponse { header: header(revision), events, ..Default::default() }.encode_to_vec();
-    STREAMS.lock().expect("no holder panics").retain(|stream| {
+    STREAMS.lock().retain(|stream| {
         let ids = 0..stream.watches.load(Relaxed);
         let heads = ids.map(|watch_id| WatchResponse { watch_id, ..Default::default() });
         stream.responses.unbounded_send(frames(heads, &shared)).is_ok()

@@ -15,16 +15,16 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, Hash, RandomState};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
 
 use crate::error::EtcdError;
 use crate::limits::{Caller, CallerLimiter};
-use crate::util::lock;
 
 /// The number of consecutive failures that cause no delay.
 const FREE_FAILURES: u32 = 3;
@@ -214,7 +214,7 @@ impl LoginRateLimiter {
     }
 
     fn queue(&self, key: (Caller, String)) -> Arc<Queue> {
-        let mut entries = lock(&self.entries);
+        let mut entries = self.entries.lock();
         if entries.len() >= MAX_ENTRIES && !entries.contains_key(&key) {
             // Evict the entry with the fewest failures. Otherwise an attacker could reset the count
             // of the targeted user by trying many other user names.
@@ -262,7 +262,7 @@ mod tests {
         queue.send_modify(|attempts| attempts.failures = 1_000);
         (0..MAX_ENTRIES + 9)
             .for_each(|name| drop(rate_limiter.queue((attacker.caller.clone(), name.to_string()))));
-        assert_eq!(lock(&rate_limiter.entries).len(), MAX_ENTRIES, "I14");
+        assert_eq!(rate_limiter.entries.lock().len(), MAX_ENTRIES, "I14");
         let waits = |(limiter, user)| {
             rate_limiter.check_password(limiter, user, 0, async { Ok(true) }).now_or_never().is_none()
         };

@@ -7,10 +7,11 @@
 //! drops the data, waits for that much memory, and reads again. Dropping the data first keeps
 //! waiting requests from blocking each other. The [`Ledger`] decides whose turn it is.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -19,7 +20,6 @@ use super::ledger::{Claim, Holding, Ledger, max_share_bytes};
 use super::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 use crate::error::EtcdError;
 use crate::settings::RETRY_PAUSE;
-use crate::util::lock;
 
 /// A response up to this size is exempt from the budget, so it takes no lock and never waits. It
 /// only counts against its tenant's memory quota.
@@ -279,7 +279,7 @@ impl Share {
                 place.share.hold(granted.map_err(|_| EtcdError::OverBudget)?);
                 return Ok(());
             }
-            moved_at = *lock(&limiter.shared.responses.moved_at);
+            moved_at = *limiter.shared.responses.moved_at.lock();
             if moved_at.elapsed() >= STOP_TIMEOUT {
                 return Err(EtcdError::OverBudget);
             }

@@ -9,13 +9,14 @@
 //! the cluster doesn't need a removed member's disk any more.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join;
 use futures::stream::{FuturesUnordered, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use synod_admin::ScopedCluster;
 use synod_client::Client;
@@ -288,7 +289,7 @@ impl Registry {
     }
 
     fn lock_addresses(&self) -> MutexGuard<'_, BTreeSet<(NodeId, String)>> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock()
     }
 
     /// Adds addresses at which members may be.

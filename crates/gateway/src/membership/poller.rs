@@ -18,11 +18,12 @@
 //! terms.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use synod_admin::membership::gateway_address;
 use synod_admin::rpc::{Connection, RpcError};
@@ -43,7 +44,6 @@ use crate::error::EtcdError;
 use crate::membership::high_water::HighWaterMark;
 use crate::membership::reports::{Card, Heartbeat, LearnerReports, POLL_TIMEOUT};
 use crate::membership::signing_keys::{KeyRing, SigningKey, lasting_keys};
-use crate::util::lock;
 
 /// The interval between two polls of a process.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -358,7 +358,7 @@ impl ClusterPoller {
 
     /// The proposer that leads, or that led most recently.
     pub(crate) fn leading_proposer(&self) -> ProposerId {
-        lock(&self.ballot).proposer
+        self.ballot.lock().proposer
     }
 
     /// Whether any learner reported a problem of this kind in its last poll.
@@ -515,7 +515,7 @@ impl ClusterPoller {
 
     /// Records a leader's ballot that a process has reported.
     fn on_leader(&self, ballot: Ballot) {
-        let mut highest = lock(&self.ballot);
+        let mut highest = self.ballot.lock();
         *highest = ballot.max(*highest);
 
         let round = ballot.round;
@@ -561,7 +561,7 @@ impl Polls<'_> {
         let freshness = if needs_stage { Some(connection.freshness().await?) } else { None };
 
         let leads = matches!(&status, Status::Proposer(proposer) if proposer.phase == PhaseName::Leading);
-        lock(&self.connected).insert(node, leads);
+        self.connected.lock().insert(node, leads);
         match status {
             Status::Learner(learner) => poller.reports.send_modify(|reports| {
                 reports.bytes = database_bytes(&learner);
@@ -577,7 +577,7 @@ impl Polls<'_> {
                     // A different cluster has its own round numbers, so forget the old cluster's.
                     if reports.last_cluster.replace(id).is_some_and(|last| last != id) {
                         poller.round.send_replace(0);
-                        *lock(&poller.ballot) = Ballot::NONE;
+                        *poller.ballot.lock() = Ballot::NONE;
                         reports.edits = PlacementEdits::default();
                     }
                 }
@@ -628,7 +628,7 @@ impl PollHandler for Polls<'_> {
 
     fn on_error(&self, node: NodeId, error: RpcError) {
         tracing::debug!(%node, %error, "a process didn't answer a poll");
-        if lock(&self.connected).remove(&node) == Some(true) {
+        if self.connected.lock().remove(&node) == Some(true) {
             self.poller.poll_requested.send_replace(());
         }
         self.poller.reports.send_if_modified(|reports| {
@@ -643,13 +643,13 @@ impl PollHandler for Polls<'_> {
 
     async fn next_poll(&self, node: NodeId) {
         let mut requested = self.poller.poll_requested.subscribe();
-        if !lock(&self.connected).contains_key(&node) {
+        if !self.connected.lock().contains_key(&node) {
             sleep(POLL_INTERVAL / 10).await;
         }
 
         // During an election, a new term may begin at any moment, so poll the proposers more often.
         let is_candidate = matches!(node, NodeId::Proposer(_)) && {
-            let connected = lock(&self.connected);
+            let connected = self.connected.lock();
             connected.contains_key(&node) && !connected.values().any(|leads| *leads)
         };
         let interval = if is_candidate { POLL_INTERVAL / 10 } else { host::coalesced(POLL_INTERVAL) };

@@ -16,13 +16,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::Mutex;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
-
-use crate::util::lock;
 
 /// The maximum number of keys that a gateway keeps. Normally all tokens are signed with one key.
 /// Several keys are in use if, for example, gateways started while they were partitioned from each
@@ -73,12 +71,12 @@ impl KeyRing {
 
     /// Adds this gateway's own [`lasting_key`].
     pub(crate) fn add(&self, key: SigningKey) {
-        lock(&self.0).insert(key);
+        self.0.lock().insert(key);
     }
 
     /// Returns all keys. The first key is the one that signs new tokens.
     pub(crate) fn keys(&self) -> Vec<SigningKey> {
-        lock(&self.0).iter().copied().collect()
+        self.0.lock().iter().copied().collect()
     }
 
     /// Returns this gateway's card, which is the encoded `member` followed by the keys.
@@ -89,7 +87,7 @@ impl KeyRing {
 
     /// Adds the keys on another gateway's card, except for lasting keys.
     pub(crate) fn merge(&self, card: &[u8]) {
-        let mut keys = lock(&self.0);
+        let mut keys = self.0.lock();
         // A leading zero byte marks the card of a gateway that has left.
         keys.extend(
             card_keys(card.strip_prefix(&[0]).unwrap_or(card))

@@ -14,11 +14,12 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use hyper::Request;
+use parking_lot::Mutex;
 use synod_admin::ScopedCluster;
 use synod_client::rights::Actor;
 use synod_client::{Client, Crowd, Options};
@@ -33,7 +34,6 @@ use crate::limits::Caller;
 use crate::membership::Membership;
 use crate::server::router::lasting_call_bytes;
 use crate::settings::RETRY_PAUSE;
-use crate::util::lock;
 
 /// Once this many user contexts are cached, the unused ones are dropped before another is added.
 const MAX_CACHED_USERS: Cap<usize> = Cap::size(256, 1..=2);
@@ -135,7 +135,7 @@ impl ClientPool {
     }
 
     fn user_context(&self, actor: Actor) -> Arc<CallContext> {
-        let mut users = lock(&self.users);
+        let mut users = self.users.lock();
         if users.len() >= MAX_CACHED_USERS.get() && !users.contains_key(&actor) {
             // Requests in progress hold a reference to their context, and so keep it cached.
             users.retain(|_, ctx| Arc::strong_count(ctx) > 1);
@@ -164,7 +164,7 @@ impl ClientPool {
 
     /// Closes all sessions, which the cluster would otherwise expire later.
     pub(crate) async fn close(&self) {
-        let users: Vec<_> = lock(&self.users).values().cloned().collect();
+        let users: Vec<_> = self.users.lock().values().cloned().collect();
         join_all(users.iter().chain([&self.base_context]).map(|ctx| ctx.client.close())).await;
 
         // Now that those clients are closed, the requests that were waiting for locks fail. Their

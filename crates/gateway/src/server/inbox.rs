@@ -12,18 +12,18 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Bytes, BytesMut};
 use h2::RecvStream;
 use hyper::body::Frame;
+use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
-use crate::util::lock;
 
 /// Frames below this size are joined into chunks of about this size, because each chunk has an
 /// overhead. A frame that arrives in an empty inbox becomes a chunk of its own.
@@ -83,7 +83,7 @@ impl Inbox {
     /// Moves the charge for the inbox's memory from the client's address to the user's `limiter`,
     /// once the request is authenticated.
     pub(super) fn charge_to(&self, limiter: &Arc<CallerLimiter>) {
-        let mut unread = lock(&self.0);
+        let mut unread = self.0.lock();
         unread.reservation = limiter.empty_reservation();
         unread.charge();
     }
@@ -91,7 +91,7 @@ impl Inbox {
     /// Moves all frames that have arrived from h2 into the inbox. The task of `context` is woken
     /// when more frames arrive.
     pub(super) fn fill(&self, context: &mut Context<'_>) {
-        let unread = &mut *lock(&self.0);
+        let unread = &mut *self.0.lock();
         let mut has_news = false;
         if unread.is_abandoned {
             unread.stream.take_if(|stream| poll_drain(stream, context).is_ready());
@@ -119,7 +119,7 @@ impl Inbox {
     /// If the request was abandoned and the client may still be sending it, returns a future that
     /// reads and discards the rest.
     pub(super) fn drain(&self) -> Option<impl Future<Output = ()> + use<>> {
-        let unread = &mut *lock(&self.0);
+        let unread = &mut *self.0.lock();
         let mut stream = unread.stream.take_if(|_| unread.is_abandoned)?;
         Some(poll_fn(move |context| poll_drain(&mut stream, context)))
     }
@@ -199,7 +199,7 @@ impl hyper::body::Body for Reader {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut unread = lock(&self.0.0);
+        let mut unread = self.0.0.lock();
         if let Some(chunk) = unread.pop() {
             return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
@@ -216,6 +216,6 @@ impl hyper::body::Body for Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        lock(&self.0.0).discard();
+        self.0.0.lock().discard();
     }
 }

@@ -5,13 +5,12 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
+use parking_lot::Mutex;
 use synod_protocol::metamorphic::Cap;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-
-use crate::util::lock;
 
 /// Maximum bytes of responses in one write.
 const WRITE_BATCH_BYTES: Cap<usize> = Cap::size(128 << 10, 100..=2_000);
@@ -84,7 +83,7 @@ impl WriteBuffer {
         socket: &mut (impl AsyncWrite + Unpin),
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        let Batch { bytes, written } = &mut *lock(&self.0);
+        let Batch { bytes, written } = &mut *self.0.lock();
         while *written < bytes.len() {
             match ready!(Pin::new(&mut *socket).poll_write(context, &bytes[*written..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -124,7 +123,7 @@ impl AsyncWrite for WriteBuffer {
         _: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let bytes = &mut lock(&self.0).bytes;
+        let bytes = &mut self.0.lock().bytes;
         let before = bytes.len();
         if before >= WRITE_BATCH_BYTES.get() {
             return Poll::Pending;
@@ -161,7 +160,7 @@ async fn i14_an_idle_connection_keeps_no_large_buffer() {
         buffer
     };
     let buffer = write_batched(tokio::io::sink(), &Unsent::default(), serve).await.unwrap();
-    assert!(lock(&buffer.0).bytes.capacity() <= IDLE_BUFFER_BYTES);
+    assert!(buffer.0.lock().bytes.capacity() <= IDLE_BUFFER_BYTES);
 }
 
 #[test]

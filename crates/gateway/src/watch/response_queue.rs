@@ -6,11 +6,12 @@
 //! memory quota, and a large one against the response budget. Once the quota is exhausted, a stream
 //! can queue only one small response at a time.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
 use futures::{Stream, stream};
+use parking_lot::Mutex;
 use prost::Message;
 use synod_protocol::metamorphic::Cap;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -23,7 +24,6 @@ use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::Reservation;
 use crate::limits::response_budget::{EXEMPT_BYTES, Share};
 use crate::read_progress::{MAX_STALL, ReadProgress};
-use crate::util::lock;
 
 /// The capacity of a queue. A larger response must wait until the queue is empty.
 const QUEUE_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
@@ -182,7 +182,7 @@ pub(super) fn response_queue(
     let batches = stream::poll_fn(move |context| {
         // The previous batch is written, so its memory is released.
         drop(std::mem::take(&mut writing));
-        *lock(&writing_since) = None;
+        *writing_since.lock() = None;
         if let Some(error) = error.take() {
             return Poll::Ready(Some(Err(error)));
         }
@@ -201,7 +201,7 @@ pub(super) fn response_queue(
             }
         }
 
-        *lock(&writing_since) = Some(Instant::now());
+        *writing_since.lock() = Some(Instant::now());
         Poll::Ready(Some(Ok(batch)))
     });
     (sender, batches)
@@ -265,7 +265,7 @@ impl ResponseSender {
     pub(super) async fn stalled(&self, progress: Option<&ReadProgress>) {
         loop {
             sleep(MAX_STALL / 2).await;
-            let Some(writing_time) = lock(&self.writing_since).map(|since| since.elapsed()) else { continue };
+            let Some(writing_time) = self.writing_since.lock().map(|since| since.elapsed()) else { continue };
             if writing_time < MAX_STALL || progress.is_some_and(|progress| progress.idle_time() < MAX_STALL) {
                 self.limiter.note_progress();
             } else if self.limiter.is_contested() {

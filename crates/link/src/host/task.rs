@@ -8,11 +8,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle};
 
@@ -21,10 +22,6 @@ thread_local! {
     /// The deferred wake-ups of the current poll, by the ID of the task to wake. `None` between
     /// polls.
     static WOKEN: RefCell<Option<BTreeMap<u64, Waker>>> = const { RefCell::new(None) };
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Default)]
@@ -45,7 +42,7 @@ struct Task {
 
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
-        let mut waker = lock(&self.waker).clone();
+        let mut waker = self.waker.lock().clone();
         // During a poll, move the waker into `WOKEN`, which defers the wake-up. Between polls, or
         // if `WOKEN` is already destroyed because the thread exits, the waker is woken at once
         // below.
@@ -75,7 +72,7 @@ impl Tasks {
         let slot = Arc::clone(&output);
         let task = self.insert(Box::pin(async move {
             let output = future.await;
-            *lock(&slot) = Some(output);
+            *slot.lock() = Some(output);
         }));
         Hosted { tasks: Arc::clone(self), task, output }
     }
@@ -85,7 +82,7 @@ impl Tasks {
         let id = LAST_ID.get();
         let future = Mutex::new(Some(future));
         let task = Arc::new(Task { id, future, waker: Mutex::default(), abort: Mutex::default() });
-        lock(&self.all).insert(id, Arc::clone(&task));
+        self.all.lock().insert(id, Arc::clone(&task));
         task
     }
 
@@ -100,11 +97,11 @@ impl Tasks {
             }
         }
 
-        *lock(&task.waker) = Some(context.waker().clone());
+        *task.waker.lock() = Some(context.waker().clone());
         if self.is_paused.load(Relaxed) {
             return;
         }
-        let Some(mut future) = lock(&task.future).take() else { return };
+        let Some(mut future) = task.future.lock().take() else { return };
 
         WOKEN.set(Some(BTreeMap::new()));
         let _polling = Polling(self);
@@ -113,24 +110,24 @@ impl Tasks {
 
         // If the task has just crashed its own host, it is no longer in `all`, and its future must
         // be dropped.
-        if is_pending && lock(&self.all).contains_key(&task.id) {
-            *lock(&task.future) = Some(future);
+        if is_pending && self.all.lock().contains_key(&task.id) {
+            *task.future.lock() = Some(future);
         }
     }
 
     fn end(&self, task: &Task) {
-        lock(&self.all).remove(&task.id);
+        self.all.lock().remove(&task.id);
         // Both locks are released before the future's destructors run.
-        let future = lock(&task.future).take();
-        let abort = lock(&task.abort).take();
+        let future = task.future.lock().take();
+        let abort = task.abort.lock().take();
         drop(future);
         abort.iter().for_each(AbortHandle::abort);
-        *lock(&task.waker) = None;
+        *task.waker.lock() = None;
     }
 
     /// Drops all tasks, including any that their destructors spawn.
     pub(super) fn drop_all(&self) {
-        let first = || lock(&self.all).values().next().cloned();
+        let first = || self.all.lock().values().next().cloned();
         while let Some(task) = first() {
             self.end(&task);
         }
@@ -139,7 +136,7 @@ impl Tasks {
 
     pub(super) fn set_paused(&self, is_paused: bool) {
         if self.is_paused.swap(is_paused, Relaxed) && !is_paused {
-            let all = lock(&self.all).clone();
+            let all = self.all.lock().clone();
             all.into_values().for_each(Wake::wake);
         }
     }
@@ -149,7 +146,7 @@ impl Tasks {
     }
 
     pub(super) fn count(&self) -> usize {
-        lock(&self.all).len()
+        self.all.lock().len()
     }
 }
 
@@ -158,7 +155,7 @@ impl<T: Send + 'static> Hosted<T> {
     pub(super) fn spawn(self, runtime: &Handle) -> JoinHandle<T> {
         let task = Arc::clone(&self.task);
         let handle = runtime.spawn(self);
-        *lock(&task.abort) = Some(handle.abort_handle());
+        *task.abort.lock() = Some(handle.abort_handle());
         handle
     }
 }
@@ -168,13 +165,13 @@ impl<T> Future for Hosted<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         self.tasks.poll(&self.task, context);
-        lock(&self.output).take().map_or(Poll::Pending, Poll::Ready)
+        self.output.lock().take().map_or(Poll::Pending, Poll::Ready)
     }
 }
 
 impl<T> Drop for Hosted<T> {
     fn drop(&mut self) {
-        *lock(&self.task.abort) = None;
+        *self.task.abort.lock() = None;
         self.tasks.end(&self.task);
     }
 }

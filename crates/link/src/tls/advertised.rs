@@ -8,8 +8,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_protocol::Cluster;
 
 use super::external::usage_defect;
@@ -38,7 +39,7 @@ pub struct MissingHosts {
 
 fn registered() -> MutexGuard<'static, Vec<Weak<AdvertisedHosts>>> {
     static ALL: Mutex<Vec<Weak<AdvertisedHosts>>> = Mutex::new(Vec::new());
-    let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = ALL.lock();
     all.retain(|hosts| hosts.strong_count() > 0);
     all
 }
@@ -112,7 +113,7 @@ impl AdvertisedHosts {
         let file = certificate_file(&self.source)?;
         let chain = certificates(&file).ok()?;
 
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.hosts.lock();
         for (host, named) in hosts.iter_mut() {
             *named |= has_name(&chain[0], host);
         }

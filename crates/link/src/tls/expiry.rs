@@ -11,8 +11,9 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
+use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tracing::warn;
 use webpki::EndEntityCert;
@@ -123,7 +124,7 @@ impl Expiry {
             return;
         }
 
-        let is_news = LOGGED.lock().unwrap_or_else(PoisonError::into_inner).insert((self.clone(), days));
+        let is_news = LOGGED.lock().insert((self.clone(), days));
         if is_news {
             let when = days.map_or("has expired".into(), |days| {
                 format!("expires in {days} day{}", if days == 1 { "" } else { "s" })

@@ -14,10 +14,11 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use parking_lot::Mutex;
 use rustix::net::Shutdown;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use synod_protocol::ClientId;
@@ -54,7 +55,7 @@ static LOADED: Mutex<BTreeMap<Source, Loaded>> = Mutex::new(BTreeMap::new());
 impl Source {
     /// Whether this process has ever loaded credentials from this source.
     pub(super) fn is_loaded(&self) -> bool {
-        LOADED.lock().unwrap_or_else(PoisonError::into_inner).contains_key(self)
+        LOADED.lock().contains_key(self)
     }
 
     /// The problem, if any, with the credentials in use or with their files.
@@ -67,7 +68,7 @@ impl Source {
             return Some(CertificateFault::Expired(expiry.certificate()));
         }
 
-        if let Err(error) = self.reload(&LOADED.lock().unwrap_or_else(PoisonError::into_inner)) {
+        if let Err(error) = self.reload(&LOADED.lock()) {
             return Some(CertificateFault::Unloadable(error.without_advice()));
         }
 
@@ -78,7 +79,7 @@ impl Source {
 
     /// The latest usable credentials.
     pub(super) fn latest(&self) -> Result<Credentials, CredentialsError> {
-        let mut all = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = LOADED.lock();
         match self.reload(&all) {
             Ok(newer) => all.extend(newer.map(|loaded| (self.clone(), loaded))),
             Err(error) => {
@@ -223,7 +224,7 @@ impl Credentials {
     /// trusted.
     pub(crate) fn watch(self, socket: &Arc<WriteHalf>, chain: &[CertificateDer<'static>]) -> io::Result<()> {
         static WATCHER: Mutex<Option<Sender<Watched>>> = Mutex::new(None);
-        let mut watcher = WATCHER.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watcher = WATCHER.lock();
         let watcher = match &mut *watcher {
             Some(watcher) => watcher,
             absent => {

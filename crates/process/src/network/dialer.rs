@@ -41,7 +41,6 @@ use super::handshakes::{HEAD_START, HELLO_ROUND_TRIPS, Handshake, Purpose, Reply
 use super::{Network, Notification, discovery, duplicate};
 use crate::host::{ConnectionId, HostCommand};
 
-
 /// The state of the outbound connection to one node.
 #[derive(Debug, Default)]
 pub(super) struct Dial {

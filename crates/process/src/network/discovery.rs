@@ -26,7 +26,7 @@ pub(super) fn discover_members(network: &mut Network, now: Duration) {
         network.handshakes.hellos_before(now.saturating_sub(usual_handshake(network))).collect()
     };
     for node in asked {
-        for address in network.membership.addresses(network: &Network.file, node) {
+        for address in network.membership.addresses(&network.file, node) {
             fetch_members(network, now, node, address);
         }
     }
@@ -46,7 +46,14 @@ pub(super) fn fetch_members(network: &mut Network, now: Duration, to: NodeId, ad
     }
 }
 
-pub(super) fn on_members_reply(network: &mut Network, now: Duration, to: NodeId, address: String, reply: Reply, took: Duration) {
+pub(super) fn on_members_reply(
+    network: &mut Network,
+    now: Duration,
+    to: NodeId,
+    address: String,
+    reply: Reply,
+    took: Duration,
+) {
     let Ok(Greeting::Rosters(reported)) = reply else {
         return network.on_members_fetched(now, to, address, Err(failure_reason(reply)));
     };
@@ -63,7 +70,6 @@ pub(super) fn on_members_reply(network: &mut Network, now: Duration, to: NodeId,
 
     network.on_members_fetched(now, to, address, Ok(took));
 }
-
 
 /// Why this process must stop, if `found` is its cluster's successor.
 fn reason_to_stop(network: &Network, found: &Successor) -> Option<Halt> {
@@ -103,7 +109,7 @@ fn defers_removal(network: &mut Network, now: Duration, from: NodeId, reported: 
     }
 
     for node in unconfirmed.into_iter().map(NodeId::from) {
-        let known = network.membership.addresses(network: &Network.file, node);
+        let known = network.membership.addresses(&network.file, node);
         for address in known.into_iter().chain(roster.addresses.get(&node).cloned()) {
             fetch_members(network, now, node, address);
         }

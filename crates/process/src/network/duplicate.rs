@@ -37,7 +37,8 @@ pub(super) fn check_for_duplicate(network: &mut Network, now: Duration, peer: No
 /// duplicate.
 pub(super) fn send_self_check(network: &mut Network, now: Duration) {
     let in_file = network.file.address(network.node);
-    let Some(listed) = network.cluster().address(network.node).filter(|listed| Some(*listed) != in_file) else {
+    let Some(listed) = network.cluster().address(network.node).filter(|listed| Some(*listed) != in_file)
+    else {
         return stop_yielding(network, now);
     };
 

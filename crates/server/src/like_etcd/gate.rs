@@ -40,12 +40,13 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use synod_admin::ScopedCluster;
 use synod_client::{Client, Consistency, Options};
@@ -116,10 +117,6 @@ pub(super) struct PeerGate {
     is_withdrawn: AtomicBool,
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl PeerGate {
     /// Creates the gate. The cluster file in `registry` must contain this member's key.
     pub(super) fn new(flags: &Flags, security: &PeerSecurity, home: Home, registry: Arc<Registry>) -> Self {
@@ -150,7 +147,7 @@ impl PeerGate {
     /// still recognized after a restart, even if its owner is down and can't confirm it.
     pub(super) fn digests(&self) -> BTreeMap<u16, String> {
         let list = self.registry.list();
-        let mut digests = lock(&self.digests);
+        let mut digests = self.digests.lock();
         digests.retain(|number, _| list.by_number(*number).is_some());
         digests.clone()
     }
@@ -208,7 +205,7 @@ impl PeerGate {
     pub(super) async fn verify_moves(&self) -> BTreeMap<u16, String> {
         let list = self.registry.list();
         let digests = self.digests();
-        let mut verified = lock(&self.moves).clone();
+        let mut verified = self.moves.lock().clone();
 
         for (number, url) in verified.clone() {
             if let Some((member, digest)) = list.by_number(number).zip(digests.get(&number))
@@ -219,7 +216,7 @@ impl PeerGate {
                 continue;
             }
             verified.remove(&number);
-            lock(&self.moves).remove(&number);
+            self.moves.lock().remove(&number);
         }
         verified
     }
@@ -230,7 +227,7 @@ impl PeerGate {
     pub(super) async fn confirm_shown_keys(&self) -> Infallible {
         loop {
             self.has_shown_keys.notified().await;
-            let keys = std::mem::take(&mut *lock(&self.shown_keys));
+            let keys = std::mem::take(&mut *self.shown_keys.lock());
             join_all(keys.into_values().map(|key| self.confirm(key))).await;
         }
     }
@@ -246,7 +243,7 @@ impl PeerGate {
 
     /// Whether `key` is the latest confirmed key of its member.
     fn is_known(&self, key: MemberKey) -> bool {
-        lock(&self.digests).get(&key.number) == Some(&self.digest(key))
+        self.digests.lock().get(&key.number) == Some(&self.digest(key))
     }
 
     /// Whether `key` really belongs to the member whose number it contains. If the key isn't
@@ -265,7 +262,7 @@ impl PeerGate {
             if self.digest_at(&address).await.ok_or(())? != digest {
                 return Ok(false);
             }
-            lock(&self.digests).insert(key.number, digest);
+            self.digests.lock().insert(key.number, digest);
         }
         Ok(true)
     }
@@ -326,7 +323,7 @@ impl PeerGate {
         if let Some(key) = evidence.key.filter(|key| !self.is_known(*key))
             && self.registry.list().with_role(*from).is_some_and(|member| member.number == key.number)
         {
-            lock(&self.shown_keys).insert(key.number, key);
+            self.shown_keys.lock().insert(key.number, key);
             self.has_shown_keys.notify_one();
         }
 
@@ -391,8 +388,8 @@ impl PeerGate {
 
     /// Closes the connections whose access isn't justified any more.
     pub(super) async fn close_outdated(&self) {
-        lock(&self.admitted).retain(|(caller, _)| caller.evidence.is_connected());
-        let admitted = lock(&self.admitted).clone();
+        self.admitted.lock().retain(|(caller, _)| caller.evidence.is_connected());
+        let admitted = self.admitted.lock().clone();
         let verdicts =
             join_all(admitted.iter().map(|(caller, reason)| self.still_holds(caller, reason))).await;
 
@@ -427,7 +424,7 @@ impl Gate for PeerGate {
             let Some(reason) = self.reason_for(&caller).await else { return Access::Full };
             let access = if let Reason::Outsider(access) = &reason { access.clone() } else { Access::Full };
             if !matches!(access, Access::Refused(..)) {
-                lock(&self.admitted).push((caller, reason));
+                self.admitted.lock().push((caller, reason));
             }
             access
         })
@@ -442,7 +439,7 @@ impl Gate for PeerGate {
         match trailer {
             Some(Trailer::LookFor(number)) => look_for = Some(number),
             Some(Trailer::Moved(key, url)) if self.is_known(key) => {
-                drop(lock(&self.moves).insert(key.number, url))
+                drop(self.moves.lock().insert(key.number, url))
             }
             Some(_) | None => {}
         }

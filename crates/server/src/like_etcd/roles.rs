@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
+use parking_lot::Mutex;
 use synod_admin::ScopedCluster;
 use synod_daemon::RolePort;
 use synod_gateway::member_list::{Known, MemberList, Registry};
@@ -27,7 +28,7 @@ use tracing::warn;
 
 use super::certificates::{CLIENT_TLS_DIR, PeerSecurity};
 use super::config::MemberConfig;
-use super::gate::{PeerGate, lock};
+use super::gate::PeerGate;
 use super::home::{Home, RECORD_FILE, Record};
 use super::join::{first_report, settle};
 use super::own_roles::OwnRoles;
@@ -157,7 +158,7 @@ impl MemberRoles {
     /// Starts this member's role of the given kind, unless it was started before.
     pub(crate) fn start_role<Id: Into<NodeId>>(&self, kind: fn(u16) -> Id) {
         let node = kind(self.home.record.number).into();
-        if lock(&self.started).insert(node) {
+        if self.started.lock().insert(node) {
             // Pass the newest member list to the `RoleSet` first. A starting role may have an
             // outdated roster, and uses the acceptors in that list to find the current one.
             self.admit_hosts();
@@ -172,7 +173,7 @@ impl MemberRoles {
     /// Records the actual URLs of members that have moved, so that peer certificates for the hosts
     /// in those URLs are accepted.
     pub(super) fn admit_moved(&self, moved: BTreeMap<u16, String>) {
-        *lock(&self.moved) = moved;
+        *self.moved.lock() = moved;
         self.admit_hosts();
     }
 
@@ -181,7 +182,7 @@ impl MemberRoles {
     fn admit_hosts(&self) {
         let mut list = self.registry.list();
         for member in &mut list.members {
-            if let Some(url) = lock(&self.moved).get(&member.number) {
+            if let Some(url) = self.moved.lock().get(&member.number) {
                 member.peer_urls = vec![url.clone()];
             }
         }

@@ -23,8 +23,9 @@ mod values;
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::{Revision, Slot};
@@ -141,7 +142,7 @@ impl Clone for Index {
 
 impl Index {
     fn lock(&self) -> MutexGuard<'_, IndexState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Indexes the newest page while it is still in memory, unless that would slow down writes.

@@ -6,8 +6,9 @@
 //! wouldn't work, because a client learns the members' real addresses from the roster.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_protocol::NodeId;
 
 use crate::local_cluster::ProcessStat;
@@ -42,7 +43,7 @@ impl Guests {
 
     /// Locks the list, and removes the processes that have exited.
     fn lock_and_prune(&self) -> MutexGuard<'_, Vec<(ProcessStat, NodeId)>> {
-        let mut guests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guests = self.0.lock();
         guests.retain(|(process, _)| process.is_alive());
         guests
     }

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use procfs_core::net::{TcpNetEntries, TcpState};
 use procfs_core::{ExplicitSystemInfo, FromReadSI};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -83,7 +83,7 @@ impl Sockets {
     /// Queries the kernel for the inode of the established socket with exactly these addresses.
     fn query(&self, ends: Ends) -> Option<u64> {
         // The kernel queues its reply before `send` returns, so the non-blocking read finds it.
-        let mut netlink = self.netlink.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut netlink = self.netlink.as_ref()?.lock();
         netlink.send(&request(ends.caller, ends.listener)).ok()?;
         let mut buffer = [0; 512];
         let length = netlink.read(&mut buffer).ok()?;

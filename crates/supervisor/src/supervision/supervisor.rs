@@ -8,9 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use synod_console::{Shutdown, println};
 use synod_protocol::message::{LearnerStatus, Status};
 use synod_protocol::{Ballot, Cluster, LearnerId, NodeId};
@@ -300,8 +301,7 @@ impl Supervisor {
 
     /// Locks the state. The event loop is blocked until the guard is dropped.
     pub fn state(&self) -> MutexGuard<'_, ClusterState> {
-        // A poisoned lock is harmless: the state is consistent after every change.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Makes the supervisor poll only every two seconds whenever there is a leader, every process

@@ -5,10 +5,11 @@
 //! outlive their round. At the end of the next round they are read for the last time and deleted,
 //! so that a write that gets lost between two rounds is noticed.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use synod_checker::{Call, History, Reply};
 use synod_client::{At, CallError, Client};
 
@@ -52,13 +53,12 @@ impl RoundHistory {
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
-        // A poisoned lock is harmless: the history is consistent after every change.
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     /// All calls of the round.
     pub(super) fn into_history(self) -> History {
-        self.history.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.history.into_inner()
     }
 
     /// Makes a call, and records its invocation and response. If the future is dropped, the call's

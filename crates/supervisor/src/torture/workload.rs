@@ -8,12 +8,13 @@
 //! request belongs to the round in which it begins. Callers are rate-limited, so that a history
 //! takes bounded memory however fast the cluster is.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use synod_client::{Client, Options};
@@ -75,11 +76,6 @@ struct Shared {
     is_stopped: AtomicBool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A poisoned lock is harmless: the data is consistent after every change.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The running workload.
 #[derive(Debug)]
 pub(super) struct Workload {
@@ -114,20 +110,20 @@ impl Workload {
 
     /// Starts a new history for subsequent requests, and returns the previous history.
     pub(super) fn start_next_round(&self) -> Arc<RoundHistory> {
-        let mut history = lock(&self.shared.history);
+        let mut history = self.shared.history.lock();
         let next = Arc::new(history.next());
         std::mem::replace(&mut *history, next)
     }
 
     /// Resets the longest gaps to zero.
     pub(super) fn reset_gaps(&self) {
-        lock(&self.shared.reply_gaps).iter_mut().flatten().for_each(|gap| gap.longest = Duration::ZERO);
+        self.shared.reply_gaps.lock().iter_mut().flatten().for_each(|gap| gap.longest = Duration::ZERO);
     }
 
     /// The longest gaps since the last reset, including those that haven't ended yet.
     pub(super) fn gaps(&self) -> Gaps {
         let now = Instant::now();
-        let reply_gaps = lock(&self.shared.reply_gaps);
+        let reply_gaps = self.shared.reply_gaps.lock();
         let longest = |what: usize| {
             let of = |reply_gaps: &[ReplyGap; 2]| reply_gaps[what].longest.max(now - reply_gaps[what].last);
             reply_gaps.iter().map(of).max().unwrap_or_default()
@@ -138,7 +134,7 @@ impl Workload {
     /// Waits until every session has had an answer to a write and to a read after `since`. Returns
     /// how long that took, or `None` if it takes longer than `limit`.
     pub(super) async fn wait_for_replies(&self, since: Instant, limit: Duration) -> Option<Duration> {
-        while !lock(&self.shared.reply_gaps).iter().flatten().all(|gap| gap.last >= since) {
+        while !self.shared.reply_gaps.lock().iter().flatten().all(|gap| gap.last >= since) {
             if since.elapsed() > limit {
                 return None;
             }
@@ -245,11 +241,11 @@ impl Caller {
 
             let request = self.random_request();
             let is_read = matches!(request, Request::Get | Request::GetStale);
-            let history = Arc::clone(&lock(&self.shared.history));
+            let history = Arc::clone(&self.shared.history.lock());
             let key = self.random.random_range(0..KEYS);
             match timeout(DEADLINE + GRACE, history.call(self.number, client, key, request)).await {
                 Ok(Ok(())) => {
-                    lock(&self.shared.reply_gaps)[self.session][usize::from(is_read)].record(Instant::now());
+                    self.shared.reply_gaps.lock()[self.session][usize::from(is_read)].record(Instant::now());
                 }
                 Ok(Err(_)) => {}
                 Err(_) => drop(self.shared.missed_deadlines.fetch_add(1, Ordering::Relaxed)),

@@ -7,7 +7,6 @@ use lsm_tree::compaction::Leveled;
 use lsm_tree::{AbstractTree, SeqNo};
 
 use super::{RunningRewrite, Tree};
-use crate::integrity::lock;
 use crate::lsm::error::{EngineError, retry_read};
 use crate::lsm::internals::PullDown;
 use crate::lsm::policy::{Levels, Merge, Occasion, Space};
@@ -119,13 +118,13 @@ impl Tree {
     /// disk has too little free space, or the tree is backing off after a rewrite that filled the
     /// disk.
     fn reclaim(&self, occasion: Occasion) -> Result<bool, EngineError> {
-        let mut rewrites = lock(&self.0.rewrites);
+        let mut rewrites = self.0.rewrites.lock();
         let space = self.space(&mut rewrites.sampler)?;
         let write_lock = self.0.write_lock.exclusive();
         if space.is_worth_compressing() {
             self.request_compression();
         }
-        self.apply_format(&mut self.0.tree.write().unwrap_or_else(PoisonError::into_inner));
+        self.apply_format(&mut self.0.tree.write());
 
         rewrites.skips = if occasion == Occasion::Defragment { 0 } else { rewrites.skips.saturating_sub(1) };
         if !space.is_worth_rewriting(occasion) {
@@ -153,9 +152,9 @@ impl Tree {
         self.0.is_optional.store(true, Relaxed);
         write_lock.let_batches_pass();
         let first_table = self.inner().next_table_id();
-        *lock(&self.0.rewriting) = Some(RunningRewrite { first_table, copy_bytes: space.copy_bytes() });
+        *self.0.rewriting.lock() = Some(RunningRewrite { first_table, copy_bytes: space.copy_bytes() });
         let rewritten = self.modify(|tree| tree.major_compact(self.0.table_bytes, SeqNo::MAX));
-        *lock(&self.0.rewriting) = None;
+        *self.0.rewriting.lock() = None;
 
         match rewritten {
             Err(error) if error.is_no_space() => {

@@ -138,7 +138,7 @@ fn a_merge_that_no_batch_can_pass_is_short_however_well_it_compresses() {
         write(1 << 20);
         tree.compact(0).unwrap();
 
-        internals::compress_new_tables(&mut tree.0.tree.write().unwrap());
+        internals::compress_new_tables(&mut tree.0.tree.write());
         (0..16).for_each(|_| write(value_bytes));
         let merge = tree.levels(u64::MAX).next_merge(Occasion::Batch);
         assert_eq!(merge == Merge::WithinL0, is_short, "{merge:?} for values of {value_bytes} bytes");

@@ -5,9 +5,9 @@
 //! reached its next key.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The number of lookups that are remembered, which is how many lists can benefit at once.
 const MAX_SEEKS: usize = 8;
@@ -27,7 +27,7 @@ struct Seek {
 
 impl SeekCache {
     fn lock(&self) -> MutexGuard<'_, VecDeque<Seek>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records that a lookup of `first` has ended at the key `next`.
