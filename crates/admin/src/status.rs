@@ -17,7 +17,7 @@ mod problem;
 mod redial;
 mod scrubs;
 mod table;
-mod tolerance;
+mod tolerance_text;
 mod topology;
 mod unfinished;
 mod verdict;
@@ -29,7 +29,7 @@ use std::net::SocketAddr;
 
 use serde::Serialize;
 use synod_protocol::advice::Deployment;
-use synod_protocol::message::{Formation, LearnerStatus, PhaseName, SizeQuota, SnapshotProgress, Status};
+use synod_protocol::message::{Formation, PhaseName, SizeQuota, SnapshotProgress, Status};
 use synod_protocol::{
     Ballot, Cluster, ClusterId, HealthReport, NodeId, Profile, RoleProblem, Size, Slot, TroubleKind,
 };
@@ -38,7 +38,9 @@ use tokio::time::Instant;
 use crate::membership;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
-pub use assessment::{Assessment, Spare};
+pub use assessment::{
+    AcceptorTolerance, Assessment, LaggingAcceptor, LearnerTolerance, Spare, explain_timeout,
+};
 use belonging::Belonging;
 use diagnosis::Diagnosis;
 pub(crate) use facts::Background;
@@ -50,9 +52,7 @@ use problem::embedded;
 pub(crate) use problem::join_names;
 pub use problem::{Impact, Problem, ProblemKind};
 pub use table::quota_usage;
-pub(crate) use tolerance::CAUGHT_UP_SLOTS;
-pub use tolerance::{AcceptorTolerance, LaggingAcceptor, LearnerTolerance, format_thousands};
-use tolerance::{LearnerReport, OpenAcceptor, Unopened};
+pub use tolerance_text::format_thousands;
 
 /// The status of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -367,8 +367,7 @@ fn unreached_leader(facts: &Facts) -> Option<(Ballot, NodeId, Slot)> {
 /// until `Assessment::fill_in` sets them.
 fn tabulate(facts: &Facts, answers: Vec<(NodeId, String, Result<Status, String>)>) -> ClusterStatus {
     let cluster = &facts.cluster;
-    let counted = || answers.iter().filter(|(node, ..)| !facts.foreign.contains(node));
-    let statuses = || counted().filter_map(|(node, _, answer)| Some((*node, answer.as_ref().ok()?)));
+    let statuses = || facts.statuses();
     let leading = statuses().filter_map(|(node, status)| match status {
         Status::Proposer(status) if status.phase == PhaseName::Leading => {
             Some((status.ballot, node, status.chosen))
@@ -385,47 +384,11 @@ fn tabulate(facts: &Facts, answers: Vec<(NodeId, String, Result<Status, String>)
         ballot: ballot.to_string(),
         chosen: chosen.0,
     });
-    let formations = statuses().filter_map(|(node, status)| {
-        let (NodeId::Acceptor(id), Status::Acceptor(status)) = (node, status) else { return None };
-        Some((id, status))
-    });
-    let unopened = formations.clone().filter(|(_, status)| status.formation.cluster().is_none());
-    let unopened = Vec::from_iter(
-        unopened.map(|(id, status)| Unopened { id, prepared: !matches!(status.formation, Formation::Empty) }),
-    );
-    let cluster_id = facts.cluster_id();
-    let open: Vec<_> = formations
-        .filter(|(_, status)| cluster_id.is_some() && status.formation.cluster() == cluster_id)
-        .collect();
     // Without a leader, count the slots that some acceptor knows to be chosen.
-    let highest = open.iter().map(|(_, status)| status.held.0).max().unwrap_or(0);
+    let highest = facts.open_acceptors().map(|(_, status)| status.held.0).max().unwrap_or(0);
     let chosen = leader.as_ref().map_or(highest, |leader| leader.chosen.max(highest));
-    let voters: Vec<_> = open
-        .iter()
-        .map(|(id, status)| OpenAcceptor { id: *id, lacks: chosen - status.held.0, full: status.full })
-        .collect();
-    let mut acceptors = tolerance::acceptors(
-        &cluster.quorums,
-        &voters,
-        &unopened,
-        topology::acceptors(&facts.unreached).count(),
-        leader.is_some(),
-        Deployment::of(&cluster.name),
-    );
-    if let Some((_, leader, _)) = leading {
-        let peers = Vec::from_iter(facts.reports.get(&leader).into_iter().flat_map(topology::unreached));
-        let lost = voters.iter().filter(|it| peers.contains(&it.id.into()));
-        acceptors.waiting.extend(lost.map(|it| format!("the leader {leader} doesn't reach {}", it.id)));
-    }
-    let floor = open.iter().map(|(_, status)| status.floor).max().unwrap_or(Slot::ZERO);
-    let holders: Vec<_> = statuses()
-        .filter_map(|(node, status)| {
-            let (NodeId::Learner(id), Status::Learner(status)) = (node, status) else { return None };
-            let LearnerStatus { synced, in_doubt: suspects_divergence, .. } = *status;
-            cluster.learners.contains_key(&id).then_some(LearnerReport { id, synced, suspects_divergence })
-        })
-        .collect();
-    let learners = tolerance::learners(cluster.learners.len(), &holders, floor);
+    let acceptors = AcceptorTolerance::of(facts, leading.map(|(_, node, _)| node), chosen);
+    let learners = LearnerTolerance::of(facts);
     let processes = answers.iter().map(|(node, address, answer)| Process {
         id: node.to_string(),
         address: address.clone(),

@@ -25,10 +25,9 @@ use crate::auth;
 use crate::backup::{self, archive};
 use crate::cluster::{admin, explain, status, top, workload};
 use crate::coordination::{elect, lease, lock};
-use crate::exit::{Exit, is_timeout, report_exit};
+use crate::exit::{Exit, Outage, is_timeout, report_exit};
 use crate::invocation::{Invocation, Source};
 use crate::kv::{compact, du, import, incr, list, log, put_get_delete, txn, watch};
-use crate::outage::Outage;
 
 const EXIT_CODES: &str = "\
 Exit codes:

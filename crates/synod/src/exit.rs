@@ -3,12 +3,13 @@
 use std::process::ExitCode;
 
 use rustix::process::Signal;
+use synod_admin::ScopedCluster;
 use synod_admin::rpc::RpcError;
+use synod_admin::status::{Problem, ProblemKind, explain_timeout};
 use synod_admin::text::EscapeError;
 use synod_client::{CallError, Failure, RecipeError};
+use synod_console::stopped_cluster::is_nothing_running;
 use synod_console::{eprintln, fail};
-
-use crate::outage::Outage;
 
 /// The message for a write whose outcome is unknown.
 const UNKNOWN: &str = "the write timed out, and its outcome is unknown: it may have taken effect, or may still take effect later";
@@ -68,6 +69,38 @@ pub(crate) fn report_exit(ended: anyhow::Result<Exit>) -> Exit {
     })
 }
 
+/// The outage that explains a timeout.
+#[derive(Debug)]
+pub(crate) struct Outage {
+    problem: Problem,
+    /// Whether a warning has already given the cause and the remedy.
+    is_reported: bool,
+}
+
+impl Outage {
+    pub(crate) async fn find(file: &ScopedCluster, has_warned_stopped: bool) -> Option<Outage> {
+        // A user's certificate doesn't allow status requests, so all members would seem to be down.
+        if !matches!(synod_link::own_user(file), Ok(None)) && !is_nothing_running(file) {
+            return None;
+        }
+        let problem = explain_timeout(file).await?;
+        Some(Outage { is_reported: has_warned_stopped && problem.kind == ProblemKind::NoAnswer, problem })
+    }
+
+    fn remedy(&self) -> &str {
+        self.problem.remedy.as_deref().unwrap_or("run `synod status`")
+    }
+}
+
+impl std::fmt::Display for Outage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.problem.kind {
+            ProblemKind::NoQuorum => write!(f, "the cluster has no quorum ({})", self.problem.text),
+            _ => f.write_str(&self.problem.text),
+        }
+    }
+}
+
 /// Returns the message for a timeout, if the client library's own message doesn't suit. That is so
 /// if an [`Outage`] was found, and for an unknown outcome, where the library recommends calling a
 /// Rust function.
@@ -88,7 +121,7 @@ fn describe_timeout(error: &anyhow::Error) -> Option<String> {
             (Some(CallError::Unknown), Some(outage)) => {
                 return Some(format!(
                     "{context}{UNKNOWN}\ncause: {outage}\nhint: {}; {RETRY_ADVICE}",
-                    outage.remedy
+                    outage.remedy()
                 ));
             }
             (Some(CallError::Failed(Failure::NoQuorum { .. })), Some(outage)) => {
@@ -96,7 +129,7 @@ fn describe_timeout(error: &anyhow::Error) -> Option<String> {
                 if outage.is_reported {
                     return Some(failure);
                 }
-                return Some(format!("{failure}: {outage}\nhint: {}, then try again", outage.remedy));
+                return Some(format!("{failure}: {outage}\nhint: {}; then try again", outage.remedy()));
             }
             _ => {}
         }

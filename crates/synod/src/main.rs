@@ -11,7 +11,6 @@ mod exit;
 mod input;
 mod invocation;
 mod kv;
-mod outage;
 mod output;
 
 use std::process::ExitCode;

@@ -1,13 +1,16 @@
 //! The assessment of a cluster: whether it serves, which processes and hosts may fail, and what is
 //! wrong.
 //!
-//! The assessment is a pure function of the [`Facts`]. `synod status`, the dashboards and the
-//! supervisor all display this same result. Operators decide from it which processes they may stop.
-//! So a member adds to the fault tolerance only if it is doing its job at this moment.
+//! The assessment is a pure function of the [`Facts`]. `synod status`, the dashboards, the
+//! supervisor and the error of a timeout all display this same result. Operators decide from it
+//! which processes they may stop. So a member adds to the fault tolerance only if it is doing its
+//! job at this moment.
 
 mod member_problems;
 mod outages;
 mod spare_limits;
+mod timeout;
+mod tolerance;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
@@ -20,6 +23,9 @@ use super::facts::Facts;
 use super::hosts::hosts;
 use super::problem::{Impact, Problem, ProblemKind, join_names, names};
 use super::topology::{Nodes, Topology, acceptors, failed_trials, learners, proposers};
+pub use timeout::explain_timeout;
+pub(crate) use tolerance::NoQuorum;
+pub use tolerance::{AcceptorTolerance, LaggingAcceptor, LearnerTolerance};
 
 /// The state of a cluster as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use synod_protocol::cluster::is_vacant;
-use synod_protocol::message::Status;
-use synod_protocol::{Cluster, ClusterId, HealthReport, NodeId, RoleProblem, TroubleKind};
+use synod_protocol::message::{AcceptorStatus, Status};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, RoleProblem, TroubleKind};
 
 use super::disks::Disks;
 use super::problem::Problem;
@@ -162,6 +162,25 @@ impl Facts {
 
     pub(super) fn status(&self, node: NodeId) -> Option<&Status> {
         self.answers.get(&node)?.as_ref().ok()
+    }
+
+    /// The answers of the processes, except those of other clusters.
+    pub(super) fn statuses(&self) -> impl Iterator<Item = (NodeId, &Status)> {
+        let listed = self.cluster.nodes().chain(self.cluster.observers()).map(|(node, _)| node);
+        listed.filter(|node| !self.foreign.contains(node)).filter_map(|node| Some((node, self.status(node)?)))
+    }
+
+    pub(super) fn acceptors(&self) -> impl Iterator<Item = (AcceptorId, &AcceptorStatus)> {
+        self.statuses().filter_map(|(node, status)| {
+            let (NodeId::Acceptor(id), Status::Acceptor(status)) = (node, status) else { return None };
+            Some((id, status))
+        })
+    }
+
+    /// The acceptors that are open in the cluster of [`Facts::cluster_id`].
+    pub(super) fn open_acceptors(&self) -> impl Iterator<Item = (AcceptorId, &AcceptorStatus)> {
+        let cluster = self.cluster_id();
+        self.acceptors().filter(move |(_, status)| cluster.is_some() && status.formation.cluster() == cluster)
     }
 
     pub(super) fn has_trouble(&self, node: NodeId, kind: TroubleKind) -> bool {

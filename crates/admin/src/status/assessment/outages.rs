@@ -5,11 +5,12 @@ use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::message::Status;
 use synod_protocol::{NodeId, TroubleKind};
 
+use super::tolerance::{AcceptorTolerance, NoQuorum};
+use crate::status::ClusterStatus;
 use crate::status::facts::Facts;
 use crate::status::hosts::down_names;
 use crate::status::problem::{Impact, Problem, ProblemKind, join_names, names};
 use crate::status::topology::{Topology, acceptors, learners, proposers};
-use crate::status::{AcceptorTolerance, ClusterStatus};
 
 pub(super) struct Service {
     pub(super) reads: bool,
@@ -88,41 +89,59 @@ fn no_cluster(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
         let remedy = "check that the cluster is started, and that this machine can reach it";
         return Some(ProblemKind::NoAnswer.at(Impact::Outage, text).fixed_by(remedy));
     }
-    if let Some(loss) = table.loss_of_acceptors() {
-        return Some(ProblemKind::NoQuorum.at(Impact::Outage, loss));
-    }
-
-    let AcceptorTolerance { count, open, unformed, quorum, .. } = table.acceptors;
-    (open == 0 && unformed > 0 && !quorum).then(|| {
-        let deployment = Deployment::of(&facts.cluster.name);
-        ProblemKind::NotFormed
-            .at(Impact::Outage, format!("{unformed} of {count} acceptors wait for {}", deployment.founder()))
-            .fixed_by(Remedy::Form.worded(deployment))
-    })
+    table.loss_of_acceptors().map(|loss| ProblemKind::NoQuorum.at(Impact::Outage, loss))
 }
 
 fn no_quorum(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
-    let AcceptorTolerance { count, needed, needed_to_choose, open, quorum, full, waiting, .. } =
+    let AcceptorTolerance { count, needed, needed_to_choose, open, unformed, full, waiting, .. } =
         &table.acceptors;
-    if *quorum {
+    let outage = |text: String| ProblemKind::NoQuorum.at(Impact::Outage, text);
+    Some(match table.acceptors.no_quorum()? {
+        NoQuorum::NotFormed => {
+            let deployment = Deployment::of(&facts.cluster.name);
+            ProblemKind::NotFormed
+                .at(
+                    Impact::Outage,
+                    format!("{unformed} of {count} acceptors wait for {}", deployment.founder()),
+                )
+                .fixed_by(Remedy::Form.worded(deployment))
+        }
+        NoQuorum::FullDisks => {
+            outage(format!("{needed_to_choose} acceptors with free disk space are needed"))
+                .fixed_by(format!("free disk space on {}", join_names(full, "and")))
+        }
+        NoQuorum::NotVoting => outage(waiting.join("; ")),
+        NoQuorum::TooFew => {
+            let all_are_up = acceptors(&facts.down()).next().is_none();
+            let remedy = if all_are_up && !waiting.is_empty() {
+                waiting.join("; ")
+            } else {
+                regain_quorum(facts, needed - open)
+            };
+            outage(format!("{needed} of {count} acceptors are needed, and {open} can vote")).fixed_by(remedy)
+        }
+    })
+}
+
+/// The outage if all learners that answer are left behind: each needs slots that the acceptors have
+/// discarded, and none is fetching a snapshot.
+fn left_behind(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
+    let answering = Vec::from_iter(learners(&facts.answering()));
+    let is_stuck = |node: &NodeId| {
+        let Some(Status::Learner(learner)) = facts.status(*node) else { return false };
+        learner.applied.next().0 < table.learners.floor && learner.transfer.is_none()
+    };
+    if answering.is_empty() || !answering.iter().all(is_stuck) {
         return None;
     }
 
-    if open >= needed && !full.is_empty() {
-        let text = format!("{needed_to_choose} acceptors with free disk space are needed");
-        let remedy = format!("free disk space on {}", join_names(full, "and"));
-        return Some(ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(remedy));
-    }
-
-    let down = facts.down();
-    let text = format!("{needed} of {count} acceptors are needed, and {open} can vote");
-    Some(if open >= needed {
-        ProblemKind::NoQuorum.at(Impact::Outage, waiting.join("; "))
-    } else if acceptors(&down).next().is_none() && !waiting.is_empty() {
-        ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(waiting.join("; "))
-    } else {
-        ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(regain_quorum(facts, needed - open))
-    })
+    let text = format!(
+        "the learners that answer ({}) are empty or outdated, and the acceptors have discarded the writes that they lack",
+        names(answering).join(", ")
+    );
+    let remedy =
+        "start each learner with the data directory that it had before (check --data-dir and mounts)";
+    Some(ProblemKind::NoLearner.at(Impact::Outage, text).fixed_by(remedy))
 }
 
 /// The remedy if a quorum needs `lacking` more acceptors. No acceptor can be replaced without a
@@ -146,12 +165,9 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
     let working = &topology.members.working;
     let down = facts.down();
     if learners(working).next().is_none() {
-        return Some(outage_until_started(
-            facts,
-            ProblemKind::NoLearner,
-            "no learner is serving",
-            learners(&down),
-        ));
+        let none_serves =
+            || outage_until_started(facts, ProblemKind::NoLearner, "no learner is serving", learners(&down));
+        return Some(left_behind(facts, table).unwrap_or_else(none_serves));
     }
     if proposers(working).next().is_none() {
         return Some(outage_until_started(

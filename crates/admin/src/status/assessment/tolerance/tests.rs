@@ -1,11 +1,11 @@
 //! How many more processes may fail: in tables, and checked by letting every set of that size fail.
 
-use synod_protocol::message::{Formation, Status};
-use synod_protocol::{Cluster, DiskId, NodeId, ProposerId};
+use synod_protocol::message::LearnerStatus;
+use synod_protocol::{Cluster, DiskId, LearnerId, ProposerId, QuorumSystem};
 
 use super::*;
-use crate::status::assess;
 use crate::status::tests::{acceptor, leading, learner, open};
+use crate::status::{ClusterStatus, assess};
 
 fn quorums(count: u16, phase1: usize, phase2: usize) -> QuorumSystem {
     QuorumSystem::flexible((1..=count).map(AcceptorId), phase1, phase2).unwrap()
@@ -204,6 +204,7 @@ fn s8_learners_count_if_they_hold_what_acceptors_dropped() {
         let found = assess_all(&Cluster::example((1, 1, count), ""), answers).learners;
         assert_eq!((found.more_failures, found.verdict().as_str()), (more, words));
     }
-    let suspect = LearnerReport { id: LearnerId(1), synced: Slot(99), suspects_divergence: true };
-    assert_eq!(learners(1, &[suspect], Slot(1)).up, 0, "a learner that suspects divergence serves nobody");
+    let suspect = Status::Learner(LearnerStatus { in_doubt: true, ..learner(99) });
+    let found = assess_all(&Cluster::example((1, 1, 1), ""), vec![(LearnerId(1).into(), suspect)]).learners;
+    assert_eq!(found.up, 0, "a learner that suspects divergence serves nobody");
 }
