@@ -243,7 +243,8 @@ mod tests {
     /// The fields of the one entry that is logged for `text`.
     fn exit_fields(text: &str) -> Value {
         let buffer = Buffer::default();
-        let subscriber = tracing_subscriber::fmt().json().with_writer(Mutex::new(buffer.clone())).finish();
+        let subscriber =
+            tracing_subscriber::fmt().json().with_writer(std::sync::Mutex::new(buffer.clone())).finish();
         tracing::subscriber::with_default(subscriber, || log_exit(text));
 
         let entry: Value = serde_json::from_slice(&buffer.0.lock()).unwrap();

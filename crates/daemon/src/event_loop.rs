@@ -25,28 +25,25 @@ use std::sync::Arc;
 use synod_link::host::{self, Host};
 use synod_link::{Affiliation, Outbox};
 use synod_process::{Batch, HostCommand, HostEvent, Maintenance, Process, StepOutput};
-use synod_protocol::message::{Message, Status, ToClient};
 use synod_protocol::role::{Effects, Event, Role};
-use synod_protocol::trace::events::{Health, TraceMessage, TraceReply};
 use synod_protocol::trace::summary::Summarize;
 use synod_protocol::wire::Payload;
 use synod_protocol::{
-    ClientId, Cluster, ClusterVersion, Control, DiskReport, Halt, HaltCause, HealthReport, Introduction,
-    NodeId, Placement, PlacementEdits, Profile, Starts, VersionReport,
+    Cluster, ClusterVersion, Control, Halt, HaltCause, Introduction, NodeId, Placement, PlacementEdits,
+    Profile, Starts,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Duration, Instant};
 use tracing::{info, warn};
 
-use crate::condition::{Examiner, RoleReport};
+use crate::condition::Examiner;
 use crate::data_dir::DataDir;
 use crate::data_dir::{cluster_version, placement, starts};
 use crate::flight_recorder::FlightRecorder;
 use crate::health::HealthMonitor;
 use crate::health::watchdog::Watchdog;
-use crate::inbox::{Chore, InboxSender, Input, as_received};
-use crate::metrics::{MetricsSnapshot, PeerStatus};
-use crate::readiness::{ReadinessRead, read_timeout};
+use crate::inbox::{Chore, InboxSender, Input};
+use crate::readiness::ReadinessRead;
 use crate::restart_check::RestartCheck;
 use crate::scrubber::Scrubber;
 use crate::slow_requests::SlowRequests;

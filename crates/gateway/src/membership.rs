@@ -34,7 +34,8 @@ use crate::api::etcdserverpb::Member;
 use crate::limits::Limiters;
 use crate::local_roles::LocalRoles;
 use crate::member_list::{Entry, MemberList, Registry, stable_id};
-use crate::membership::poller::{Card, ClusterPoller, POLL_INTERVAL};
+use crate::membership::poller::{ClusterPoller, POLL_INTERVAL};
+use crate::membership::reports::Card;
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 use crate::syntax::{address, is_connectable, socket_path};
 

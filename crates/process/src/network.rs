@@ -40,7 +40,7 @@ use std::time::Duration;
 use synod_protocol::advice::Deployment;
 use synod_protocol::random::Random;
 use synod_protocol::role::ProtocolViolation;
-use synod_protocol::transport::handshake::{Greeting, Members, NodeIdentity};
+use synod_protocol::transport::handshake::{Members, NodeIdentity};
 use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::{
     Cluster, ClusterId, ClusterVersion, Control, DiskPositions, Halt, HaltCause, NodeId, Placement,
@@ -55,7 +55,7 @@ use adoption::{Adoption, EARLY_SESSION};
 use callback::Callbacks;
 use cluster_version::{KnownVersion, Reaction};
 use dialer::Dial;
-use handshakes::{Handshakes, Purpose, Reply, failure_reason};
+use handshakes::Handshakes;
 use membership::Membership;
 use neighbours::Neighbours;
 pub(crate) use notification::Notification;

@@ -22,28 +22,24 @@ mod chosen_stream;
 mod phase2;
 pub(crate) mod pipeline;
 pub(crate) mod quorum_check;
-pub(crate) mod reconfiguring;
+mod reconfiguring;
 mod status;
-mod thrifty;
+pub(crate) mod thrifty;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use synod_protocol::membership::disk_positions::DiskPositions;
-use synod_protocol::membership::redundancy::{CAUGHT_UP_SLOTS, SpareDisks};
-use synod_protocol::message::{
-    Accepted, Chosen, Fetch, PhaseName, ProposerStatus, ReconfigReply, ReconfigRequest, ToAcceptor, ToLearner,
-};
+use synod_protocol::message::{Accepted, Chosen, Fetch, ToAcceptor, ToLearner};
 use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
-use synod_protocol::{AcceptorId, Ballot, LearnerId, NodeId, Roster, Rosters, Slot, Voter};
+use synod_protocol::{AcceptorId, Ballot, LearnerId, Rosters, Slot};
 use tracing::{debug, error, info, warn};
 
 use crate::election::campaign::Rerun;
 use crate::election::phase1::Phase1Result;
 use crate::progress::{ProgressTracker, Update};
-use crate::reconfig::{ReconfigInput, Reconfiguration, Transition};
+use crate::reconfig::Reconfiguration;
 use crate::subscribers::Subscribers;
 use crate::timer::{Out, Timer};
 use crate::truncation::reports::LearnerReports;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use procfs_core::FromRead;
 use procfs_core::process::Status;
-use synod_protocol::{NodeId, Size};
+use synod_protocol::NodeId;
 use tokio::time::sleep;
 
 use crate::local_cluster::RoleKind;
@@ -162,8 +162,8 @@ impl SizeMonitor {
                 if bytes > max {
                     found.push(format!(
                         "{node} used {} {what}, more than the limit of {}",
-                        Size(bytes),
-                        Size(max)
+                        synod_protocol::Size(bytes),
+                        synod_protocol::Size(max)
                     ));
                 }
             }

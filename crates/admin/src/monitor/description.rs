@@ -2,13 +2,14 @@
 //! longer explanation.
 
 use synod_protocol::advice::LIKE_ETCD;
+use synod_protocol::membership::redundancy::CAUGHT_UP_SLOTS;
 use synod_protocol::message::{
     AcceptorStatus, Formation, LearnerStatus, PhaseName, ProposerStatus, SnapshotProgress, Status,
 };
 use synod_protocol::{NodeId, Size, Slot};
 
 use super::samples::{PollError, ProcessSamples, Sample, Samples};
-use crate::status::{CAUGHT_UP_SLOTS, format_thousands};
+use crate::status::format_thousands;
 
 /// The description of a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
+use synod_protocol::membership::redundancy::CAUGHT_UP_SLOTS;
 use synod_protocol::message::{AcceptorStatus, LearnerStatus, PhaseName, ProposerStatus, Status};
 use synod_protocol::trace::events::Counters;
 use synod_protocol::trace::histogram::DurationHistogram;
@@ -14,7 +15,7 @@ use synod_protocol::{Ballot, Cluster, HealthReport, NodeId, Slot};
 
 use super::dashboard::{Activity, WINDOW_MS};
 use super::partitions::Partitions;
-use crate::status::{Assessment, Background, CAUGHT_UP_SLOTS, Facts, duplicate_note};
+use crate::status::{Assessment, Background, Facts, duplicate_note};
 
 /// The window over which latencies and the catch-up rate are measured, in milliseconds.
 const RATE_WINDOW_MS: u64 = 10_000;

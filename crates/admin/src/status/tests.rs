@@ -1,8 +1,10 @@
 //! What `synod status` concludes from the answers of processes, and how it says so.
 
-use super::*;
+use synod_protocol::message::LearnerStatus;
 use synod_protocol::message::{AcceptorStatus, ProposerStatus};
 use synod_protocol::{AcceptorId, Ballot, DiskId, LearnerId, ProposerId, Slot};
+
+use super::*;
 
 fn cluster() -> Cluster {
     Cluster::example((5, 2, 1), "")

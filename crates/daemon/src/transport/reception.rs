@@ -139,8 +139,7 @@ impl Reception {
         let reception = Arc::clone(self);
         let role = role.clone();
         let finish_handshake = async move {
-            let socket =
-                offered.upgrade().and_then(|it| it.lock().ok()?.take()).ok_or(LinkError::ClosedEarly)?;
+            let socket = offered.upgrade().and_then(|it| it.lock().take()).ok_or(LinkError::ClosedEarly)?;
             let accepted =
                 Box::pin(synod_link::accept_detached(&reception.cluster(), role.node(), socket)).await?;
             Box::pin(reception.deliver(&role, accepted, from)).await

@@ -23,7 +23,7 @@ use super::options::Options;
 use super::owner::StoreFormat;
 use super::room::free_bytes;
 use super::tables::Tables;
-use super::tree::{self, Tree};
+use super::tree::Tree;
 
 /// The approximate memory overhead of one write in a batch, in addition to its key and value.
 const WRITE_BYTES: u64 = 128;
@@ -163,7 +163,7 @@ impl BulkLoad {
         self.tree.write(std::iter::once((encoding::HEADER_KEY.into(), Some(header.bytes()))))?;
         drop(self.tree);
 
-        let files = tree::verify(&self.folder);
+        let files = super::verify::verify(&self.folder);
         if let Some((file, why)) = files.flaws.iter().chain(&files.unread).next() {
             return Err(EngineError::Damaged(format!("{file} of the new store {why}")));
         }

@@ -153,7 +153,7 @@ impl ReaderPool {
         state.readers += missing;
         drop(state);
 
-        (missing..count).for_each(|_| self.shared.has_work.notify_one());
+        (missing..count).for_each(|_| _ = self.shared.has_work.notify_one());
         for _ in 0..missing {
             let name = format!("{} reads", thread::current().name().unwrap_or("store"));
             let shared = Arc::clone(&self.shared);

@@ -7,10 +7,11 @@
 //! across checkpoints and compactions.
 
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
+use parking_lot::{Mutex, MutexGuard};
 use synod_protocol::message::KeyRange;
 use synod_store::Snapshot;
 

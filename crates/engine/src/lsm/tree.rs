@@ -21,7 +21,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use lsm_tree::compaction::Leveled;
 use lsm_tree::config::{BlockSizePolicy, CompressionPolicy, PinningPolicy};
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, SeqNo, SequenceNumberCounter};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -32,13 +31,13 @@ use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_missing};
 use super::encoding::Write;
 use super::error::{CORRUPTION_MARKER, EngineError, retry_read};
 use super::foreign_files;
-use super::internals::{self, PullDown};
+use super::internals::{self};
 use super::key_index;
 use super::long_keys::LongRecords;
-use super::manifest::{self, Manifest};
+use super::manifest::{self};
 use super::merge_hook::MergeHook;
 use super::options::Options;
-use super::policy::{Levels, MIN_L0_TABLES, Merge, Occasion, Space};
+use super::policy::MIN_L0_TABLES;
 use super::room;
 use super::sampler::Sampler;
 use super::spilled_index::SpilledIndex;
@@ -432,7 +431,7 @@ impl Tree {
         // Apply the block size and compression, if possible. This fails if the batch has
         // interrupted a merge, which holds a read lock on the tree. The next call of `reclaim`
         // applies them then.
-        if let Ok(mut tree) = self.0.tree.try_write() {
+        if let Some(mut tree) = self.0.tree.try_write() {
             self.apply_format(&mut tree);
         }
 

@@ -79,7 +79,7 @@ async fn answer(request: Box<Request<Body>>) -> Response<Body> {
 
 async fn create_watches(mut requests: Body, responses: UnboundedSender<Bytes>) -> Option<()> {
     let stream = Arc::new(WatchStream { responses, watches: AtomicI64::new(0) });
-    STREAMS.lock().ok()?.push(Arc::clone(&stream));
+    STREAMS.lock().push(Arc::clone(&stream));
 
     let mut bytes = BytesMut::new();
     loop {

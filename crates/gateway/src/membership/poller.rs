@@ -17,7 +17,7 @@
 //! was loaded from etcd or from a backup adds an offset, so that its terms continue above the old
 //! terms.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -34,7 +34,7 @@ use synod_link::host;
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{
     Ballot, Cluster, ClusterId, Freshness, Lineage, NodeId, PlacementEdits, ProposerId, Revision, Stage,
-    Trouble, TroubleKind,
+    TroubleKind,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -43,7 +43,7 @@ use crate::convert::database_bytes;
 use crate::error::EtcdError;
 use crate::membership::high_water::HighWaterMark;
 use crate::membership::reports::{Card, Heartbeat, LearnerReports, POLL_TIMEOUT};
-use crate::membership::signing_keys::{KeyRing, SigningKey, lasting_keys};
+use crate::membership::signing_keys::{KeyRing, SigningKey};
 
 /// The interval between two polls of a process.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -43,7 +43,7 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
 
             // If the handler has dropped the request's body before its end, read and discard the
             // rest, so that the client receives the response.
-            if let Some(Ok(mut rest)) = Arc::into_inner(shared).map(Mutex::into_inner)
+            if let Some(mut rest) = Arc::into_inner(shared).map(Mutex::into_inner)
                 && !rest.is_end_stream()
             {
                 let drain = async move { while let Some(Ok(_)) = rest.frame().await {} };

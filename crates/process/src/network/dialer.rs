@@ -37,7 +37,7 @@ use tracing::{Level, debug, error, info, warn};
 
 use super::adoption::EARLY_SESSION;
 use super::adoption::Verdict;
-use super::handshakes::{HEAD_START, HELLO_ROUND_TRIPS, Handshake, Purpose, Reply, failure_reason};
+use super::handshakes::{HEAD_START, Handshake, Purpose, Reply, failure_reason};
 use super::{Network, Notification, discovery, duplicate};
 use crate::host::{ConnectionId, HostCommand};
 
@@ -46,7 +46,7 @@ use crate::host::{ConnectionId, HostCommand};
 pub(super) struct Dial {
     state: State,
     /// The address that was dialed last.
-    address: String,
+    pub(super) address: String,
     /// A different address to dial next, because the node has moved there or a process has replied
     /// there.
     next_address: Option<String>,

@@ -2,9 +2,10 @@
 //! simulator in whole clusters.
 
 use synod_protocol::transport::handshake::Hello;
-use synod_protocol::transport::handshake::{HandshakeRefusal, MAX_CALLBACK_DIALS};
+use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, MAX_CALLBACK_DIALS};
 use synod_protocol::{AcceptorId, ClientId, DiskId, LearnerId, ProposerId};
 
+use super::handshakes::HEAD_START;
 use super::*;
 
 pub(crate) const A1: NodeId = NodeId::Acceptor(AcceptorId(1));

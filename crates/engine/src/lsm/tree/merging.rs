@@ -91,7 +91,7 @@ impl Tree {
         Ok(self.tables().manifest() != before)
     }
 
-    fn levels(&self, spare_bytes: u64) -> Levels {
+    pub(super) fn levels(&self, spare_bytes: u64) -> Levels {
         let version = self.inner().current_version();
         let tables = self.tables();
         let l0 = version.l0();

@@ -6,6 +6,7 @@ use std::{fs, thread};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::*;
+use crate::lsm::policy::{Merge, Occasion};
 
 const OPTIONS: Options = Options { cache_bytes: 1 << 20, spill_bytes: 1 << 20, most_overlay_bytes: 1 };
 
