@@ -64,10 +64,22 @@
 //! | 11 | `learner/src/replication/log/in_order.rs` | applying slots in order |
 //! | 12 | `learner/src/read/quorum_read/rounds.rs` | linearizable reads |
 //!
+//! # What the core trusts
+//!
 //! The code around these files decides when to campaign, what to batch and when to retransmit. It
-//! may delay or drop a message, as the network may, but the state of the core is private. The core
-//! trusts that code in two respects. It must start Phase 2 only once per ballot, and it must put
-//! each value into an Accept unchanged.
+//! may delay or drop a message, as the network may, but the state of the core is private. That code
+//! must do these things right:
+//!
+//! - Start Phase 2 only once per ballot, with the result of that ballot's Phase 1.
+//! - Pass in the right rosters, in which the core counts quorums.
+//! - Put each value into an Accept unchanged, also one that was fetched from another acceptor.
+//! - Call `Durable::apply`, which accepts any record, only for recovery.
+//! - Raise the floor only over chosen slots, because the held prefix rises with it.
+//! - Load the right value for a vote that stays on disk, and stop an acceptor that can't read a
+//!   vote above its held prefix.
+//!
+//! The second chapter in `deploy/docs/architecture.md` lists the files that do the last two, and
+//! those that fetch values and change rosters.
 //!
 //! # What a first reading can skip
 //!
