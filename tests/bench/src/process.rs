@@ -49,8 +49,6 @@ impl ProcessKind {
 pub(crate) struct Process {
     /// The kind of process.
     pub(crate) part: ProcessKind,
-    /// Its number among the processes of its kind.
-    pub(crate) id: usize,
     child: OwnedProcess,
 }
 
@@ -59,27 +57,22 @@ impl Process {
     ///
     /// # Errors
     /// If it can't be started.
-    pub(crate) fn start(kind: ProcessKind, id: usize, mut command: Command, log: &Path) -> Result<Process> {
+    pub(crate) fn start(kind: ProcessKind, mut command: Command, log: &Path) -> Result<Process> {
         let file = File::create(log).with_context(|| format!("cannot write {}", log.display()))?;
         command.stdin(Stdio::piped()).stdout(file.try_clone()?).stderr(file);
-        Process::spawn(kind, id, command)
+        Process::spawn(kind, command)
     }
 
     /// Starts `command`, whose input and output are set up already.
-    pub(crate) fn spawn(kind: ProcessKind, id: usize, mut command: Command) -> Result<Process> {
+    pub(crate) fn spawn(kind: ProcessKind, mut command: Command) -> Result<Process> {
         let child = OwnedProcess::spawn(&mut command)
             .with_context(|| format!("cannot start {}", command.get_program().display()))?;
-        Ok(Process { part: kind, id, child })
+        Ok(Process { part: kind, child })
     }
 
     /// Its process id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.pid()
-    }
-
-    /// Whether it has ended by itself.
-    pub(crate) fn has_ended(&mut self) -> bool {
-        matches!(self.child.try_wait(), Ok(Some(_)))
     }
 }
 

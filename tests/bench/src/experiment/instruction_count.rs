@@ -98,7 +98,7 @@ pub(crate) async fn run(bin_dir: &Path, dir: &Path, profiles: &Path) -> Result<V
             // A function call that began before the previous dump is recorded with `calls=0`, which
             // `callgrind_annotate` misreads. So count it as one call.
             let readable = profile.replace("\ncalls=0 ", "\ncalls=1 ");
-            std::fs::write(&profiles.join(format!("{call}-{at_once}-{role}")), &readable)?;
+            std::fs::write(profiles.join(format!("{call}-{at_once}-{role}")), &readable)?;
 
             let (instructions, allocations) = callgrind::totals(&profile)?;
             let (instructions, allocations) = (per_request(instructions), per_request(allocations));

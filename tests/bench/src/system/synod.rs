@@ -74,15 +74,15 @@ impl Synod {
         if kind == ProcessKind::Learner {
             command.args(["--engine", self.engine.name()]);
         }
-        self.spawn(kind, id, command)
+        self.spawn(kind, command)
     }
 
-    fn spawn(&mut self, kind: ProcessKind, id: usize, command: Command) -> Result<()> {
+    fn spawn(&mut self, kind: ProcessKind, command: Command) -> Result<()> {
         let advice = format!(
             "{} is missing\nhint: build it with scripts/bench.sh, or name its directory with --bin-dir",
             command.get_program().display()
         );
-        self.processes.push(Process::spawn(kind, id, command).context(advice)?);
+        self.processes.push(Process::spawn(kind, command).context(advice)?);
         Ok(())
     }
 
@@ -92,7 +92,7 @@ impl Synod {
     /// If the gateway can't be started.
     pub(crate) fn start_gateway(&mut self) -> Result<u16> {
         let port = self.ports.claim(1)?.start;
-        self.spawn(ProcessKind::Gateway, 1, self.local.gateway_command(&format!("127.0.0.1:{port}"))?)?;
+        self.spawn(ProcessKind::Gateway, self.local.gateway_command(&format!("127.0.0.1:{port}"))?)?;
         Ok(port)
     }
 

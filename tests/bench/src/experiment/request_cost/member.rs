@@ -66,7 +66,7 @@ impl Member {
         command.arg("--data-dir").arg(dir.join("data"));
 
         let log = dir.join("log");
-        let process = Process::start(ProcessKind::Member, 0, command, &log)?;
+        let process = Process::start(ProcessKind::Member, command, &log)?;
 
         let ready = async {
             loop {
