@@ -33,7 +33,7 @@ pub(crate) struct Client {
     pub(crate) read: Option<Option<String>>,
     /// All of its reads. A read's id is its index here.
     pub(super) reads: Vec<PendingRead>,
-    /// Whether a coordinator has aborted its order.
+    /// Whether a coordinator has aborted its latest order.
     pub(crate) was_refused: bool,
     /// The acceptors that are dead since its latest order.
     pub(super) dead: Vec<NodeId>,
@@ -84,6 +84,7 @@ impl Client {
     pub(crate) fn put(&mut self, value: String) -> Sent {
         self.sequence += 1;
         (self.order, self.got, self.read) = (Some(value), None, None);
+        self.was_refused = false;
         self.ask()
     }
 

@@ -5,7 +5,7 @@
 use serde::Serialize;
 use synod_protocol::{Ballot, Slot};
 
-use super::client::{NO_OP, drinks, with_article};
+use super::client::{drinks, with_article};
 use super::moment::count;
 use super::sandbox::Sandbox;
 
@@ -33,8 +33,7 @@ pub(super) fn tally(sandbox: &Sandbox, slot: Slot) -> Tally {
     let needed = if sandbox.cast().two_phase { quorums.count() } else { quorums.phase2() };
 
     let candidate = |(ballot, value): (Ballot, String)| {
-        let is_won = sandbox.cast().two_phase && value != NO_OP
-            || !sandbox.cast().two_phase && sandbox.is_won(slot, ballot);
+        let is_won = !sandbox.cast().two_phase && sandbox.is_won(slot, ballot);
         // Show at least a quorum of votes for a chosen value, even if one of the voters' disks was
         // lost afterwards.
         let votes = sandbox.voters(slot, ballot).len().max(if is_won { needed } else { 0 });

@@ -65,8 +65,15 @@ impl Coordinator {
     }
 
     /// Each transaction has a slot of its own.
-    fn slot(&self) -> Slot {
-        Slot(self.first_slot.0 + self.ballot().round - 1)
+    fn slot(&self, ballot: Ballot) -> Slot {
+        Slot(self.first_slot.0 + ballot.round - 1)
+    }
+
+    /// The message with the decision on a transaction, once there is one.
+    fn decision(&self, ballot: Ballot) -> Option<ToAcceptor> {
+        let slot = self.slot(ballot);
+        let entries = vec![Entry { slot, value: self.log.vote(slot)?.value.in_memory()?.clone() }];
+        Some(ToAcceptor::Accept(Accept { ballot, chosen: Slot::ZERO, floor: Slot::FIRST, entries }))
     }
 
     fn record(&mut self, record: Record, effects: &mut Out) {
@@ -89,15 +96,16 @@ impl Coordinator {
     }
 
     fn on_promise(&mut self, from: AcceptorId, promise: &Promise, effects: &mut Out) {
-        if promise.ballot != self.ballot() || self.order.is_none() {
-            return;
+        // The participant may have missed the decision.
+        if let Some(decision) = self.decision(promise.ballot) {
+            return effects.send(from, decision);
         }
         self.yes.insert(from);
         if self.yes == self.participants
             && let Some((client, propose)) = self.order.take()
         {
             effects.cancel_timer(Timeout);
-            let slot = self.slot();
+            let slot = self.slot(promise.ballot);
             for command in commands(propose.commands.bytes()).flatten() {
                 if let Command::Call(call) = command {
                     let outcome = Outcome::Put { revision: Revision(slot.0) };
@@ -119,12 +127,11 @@ impl Coordinator {
     }
 
     fn decide(&mut self, value: Value, effects: &mut Out) {
-        let (ballot, slot) = (self.ballot(), self.slot());
-        let entries = vec![Entry { slot, value }];
-        self.record(Record::Voted { ballot, held: Slot::ZERO, entries: entries.clone() }, effects);
+        let ballot = self.ballot();
+        let entries = vec![Entry { slot: self.slot(ballot), value }];
+        self.record(Record::Voted { ballot, held: Slot::ZERO, entries }, effects);
         for participant in &self.participants {
-            let accept = Accept { ballot, chosen: Slot::ZERO, floor: Slot::FIRST, entries: entries.clone() };
-            effects.send(*participant, ToAcceptor::Accept(accept));
+            effects.send(*participant, self.decision(ballot).expect("it was just recorded"));
         }
     }
 
@@ -152,7 +159,7 @@ impl Role for Coordinator {
 
     /// After a crash: whatever it hadn't decided is aborted.
     fn on_start(&mut self, effects: &mut Out) {
-        if !self.ballot().is_none() && self.log.vote(self.slot()).is_none() {
+        if !self.ballot().is_none() && self.decision(self.ballot()).is_none() {
             self.abort(effects);
         }
     }
@@ -210,7 +217,7 @@ impl Participant {
     /// The ballot that it has said yes to, while it doesn't know the decision.
     pub(crate) fn waits_for(durable: &Durable) -> Option<Ballot> {
         let promised = durable.head().promised;
-        let decided = durable.vote(Slot(promised.round + 1)).is_some();
+        let decided = durable.votes_above(Slot::ZERO).any(|(_, vote)| vote.ballot == promised);
         (!promised.is_none() && !decided).then_some(promised)
     }
 
@@ -221,11 +228,12 @@ impl Participant {
 
     fn on_prepare(&mut self, from: ProposerId, ballot: Ballot, effects: &mut Out) {
         let promised = self.durable.head().promised;
-        if Participant::waits_for(&self.durable).is_some_and(|other| other != ballot) || ballot < promised {
-            return effects.send(from, ToProposer::Nack { ballot, promised });
-        }
-        if ballot > promised {
-            self.record(Record::Promised { ballot }, effects);
+        match Participant::waits_for(&self.durable) {
+            Some(open) if open == ballot => {}
+            // The coordinator has decided this transaction already.
+            _ if ballot <= promised => return,
+            Some(_) => return effects.send(from, ToProposer::Nack { ballot, promised }),
+            None => self.record(Record::Promised { ballot }, effects),
         }
         let promise = Promise {
             ballot,
@@ -247,9 +255,9 @@ impl Participant {
         let Accept { ballot, entries, .. } = accept;
         let mut slots = Vec::new();
         entries.iter().for_each(|entry| SlotRange::push(&mut slots, entry.slot));
-        if ballot >= self.durable.head().promised
-            && entries.iter().all(|entry| self.durable.vote(entry.slot).is_none())
-        {
+        // The decision on another transaction must not free a participant that has said yes.
+        let open = Participant::waits_for(&self.durable);
+        if open.map_or(ballot > self.durable.head().promised, |open| open == ballot) {
             let held = self.durable.head().held;
             self.record(Record::Voted { ballot, held, entries }, effects);
         }
@@ -272,7 +280,9 @@ impl Role for Participant {
     type Record = Record;
     type Timer = Timeout;
 
-    fn on_start(&mut self, _effects: &mut Out) {}
+    fn on_start(&mut self, effects: &mut Out) {
+        effects.set_timer(Timeout, Delay::exactly(TIMEOUT_MS));
+    }
 
     fn on_message(
         &mut self,
@@ -291,8 +301,12 @@ impl Role for Participant {
     }
 
     /// It has said yes. Others may have been told to commit, or to abort. It can't know, so it
-    /// waits.
-    fn on_timer(&mut self, Timeout: Timeout, _effects: &mut Out) {}
+    /// repeats its yes, which asks for the decision.
+    fn on_timer(&mut self, Timeout: Timeout, effects: &mut Out) {
+        if let Some(ballot) = Participant::waits_for(&self.durable) {
+            self.on_prepare(ballot.proposer, ballot, effects);
+        }
+    }
 
     fn on_link(&mut self, _peer: NodeId, _up: bool, _effects: &mut Out) {}
 

@@ -30,6 +30,10 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
     };
 
     let (mark, explanation) = match summary {
+        MessageSummary::Prepare { .. } if replies.is_empty() => (
+            Mark::Plain,
+            Explanation::new(format!("{to} ignores an old question."), "That order is decided already."),
+        ),
         MessageSummary::Prepare { .. } => match sandbox.find_message(replies, yes) {
             Some(_) => (
                 Mark::Plain,
@@ -49,7 +53,10 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
         MessageSummary::Promise { ballot, .. } | MessageSummary::Nack { ballot, .. } if !is_open(*ballot) => {
             (
                 Mark::Plain,
-                Explanation::new(format!("{to} gets a late answer from {from}."), "It has decided already."),
+                Explanation::new(
+                    format!("{to} gets a late answer from {from}."),
+                    "It has decided already, and repeats its decision to whoever still says yes.",
+                ),
             )
         }
         MessageSummary::Propose
@@ -83,16 +90,17 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 format!("{from} can't commit, so all must abort."),
             ),
         ),
-        MessageSummary::Accept { .. } if drinks == NO_OP => {
-            (Mark::Fault, Explanation::new(format!("{to} is told to abort."), "It is free again."))
+        MessageSummary::Accept { .. } => {
+            let why = match sandbox.waits_for(*to) {
+                Some(_) => "It is still waiting for the decision on another order.",
+                None => "It is free for the next order.",
+            };
+            if drinks == NO_OP {
+                (Mark::Fault, Explanation::new(format!("{to} is told to abort."), why))
+            } else {
+                (Mark::Plain, Explanation::new(format!("{to} is told to commit: {drinks}."), why))
+            }
         }
-        MessageSummary::Accept { .. } => (
-            Mark::Plain,
-            Explanation::new(
-                format!("{to} is told to commit: {drinks}."),
-                "It is free again, for the next order.",
-            ),
-        ),
         MessageSummary::Propose => {
             let what = format!("{to} asks all {all}: can you serve {drinks}?");
             (Mark::Ballot, Explanation::new(what, "In two-phase commit everybody must say yes first."))
@@ -119,7 +127,7 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
 
     let deed = match summary {
         MessageSummary::Prepare { .. } if sandbox.find_message(replies, yes).is_some() => Deed::SaysYes,
-        MessageSummary::Prepare { .. } => Deed::SaysNo,
+        MessageSummary::Prepare { .. } if !replies.is_empty() => Deed::SaysNo,
         _ => Deed::Other,
     };
     Moment::new(*to, mark, explanation).doing(deed)
@@ -136,7 +144,7 @@ pub(crate) fn wait(sandbox: &Sandbox, node: NodeId, sent: &Range<usize>) -> Mome
     }
     let explanation = match sandbox.waits_for(node) {
         Some(ballot) => Explanation::new(
-            format!("{node} keeps waiting."),
+            format!("{node} repeats its yes, and keeps waiting."),
             format!(
                 "It has said yes to {}, so it may not decide alone: others may have been told to commit.",
                 ballot.proposer
