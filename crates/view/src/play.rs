@@ -5,6 +5,7 @@ mod cast;
 mod client;
 mod envelope;
 mod goal;
+mod hint;
 mod judge_run;
 mod labels;
 mod lanes;

@@ -20,6 +20,8 @@ pub(crate) enum Goal {
     /// `3.p1 goes on with coffee in slot 2`, as a promise made it; `p1` stands for any of its
     /// ballots
     Adopts(String, String, Slot),
+    /// `p2 yields to 3.p1`: it has asked who leads, and begun no Phase 1 before a quorum voted
+    Yields(NodeId, String),
     /// `c1 has tea`
     Has(NodeId, String),
     /// `c1 has read tea at l2`; `has peeked` if an old answer was allowed
@@ -61,6 +63,7 @@ impl Goal {
             | Goal::Knows(who, _)
             | Goal::Replaced(who)
             | Goal::Dead(who) => vec![*who],
+            Goal::Yields(rival, ballot) => owner(ballot).into_iter().chain([*rival]).collect(),
             Goal::Read { client, learner, .. } => vec![*client, *learner],
             Goal::Adopts(ballot, ..) | Goal::Preempted(ballot, _) | Goal::Slot(_, _, Some(ballot)) => {
                 owner(ballot).into_iter().collect()
@@ -97,6 +100,7 @@ fn parse(words: &[&str]) -> Option<Goal> {
         [who, "goes", "on", "with", drink, "in", "slot", slot] => {
             Goal::Adopts(ballot(who)?, value(drink), Slot(number(slot)?))
         }
+        [rival, "yields", "to", who] => Goal::Yields(of_kind('p', rival)?, ballot(who)?),
         [client, "has", how @ ("read" | "peeked"), drink, "at", learner] => Goal::Read {
             client: of_kind('c', client)?,
             drink: drink.into(),

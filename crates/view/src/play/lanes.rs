@@ -13,6 +13,8 @@ pub(crate) struct Lanes {
     pub(super) won: BTreeSet<(Slot, Ballot)>,
     /// From when to when a proposer believed that it leads.
     pub(crate) leads: BTreeMap<NodeId, Vec<(f64, Option<f64>, Ballot)>>,
+    /// When a proposer asked who leads, and sent no prepare request.
+    pub(super) held_back: Vec<(NodeId, f64)>,
     /// From when to when a process was dead or paused.
     pub(crate) gone: BTreeMap<NodeId, Vec<(f64, Option<f64>)>>,
 }

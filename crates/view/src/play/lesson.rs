@@ -6,9 +6,11 @@
 //! finish every part with Next alone.
 
 use serde::{Deserialize, Serialize};
+use synod_protocol::NodeId;
 
 use super::cast::Cast;
 use super::goal::Goal;
+use super::hint::helpful_move;
 use super::mistake::Mistake;
 use super::moves::{MAX_MOMENTS, check_length};
 use super::sandbox::Sandbox;
@@ -41,6 +43,8 @@ pub(crate) struct Part {
     pub(crate) story: String,
     /// What the reader is to do.
     pub(crate) task: String,
+    /// The task on a worksheet, where nothing can be clicked; by default `task`.
+    worksheet: Option<String>,
     /// What to say when it is done.
     pub(crate) done: String,
     /// Where to read about it in the literature.
@@ -82,7 +86,7 @@ pub(super) struct Answer {
     /// How many moments of the story stay; by default those that are over.
     keep: Option<usize>,
     #[serde(default)]
-    moments: Vec<String>,
+    pub(super) moments: Vec<String>,
     /// Then presses Next so often, or until nothing happens any more.
     #[serde(default)]
     next: usize,
@@ -154,6 +158,10 @@ impl Part {
         self.fixed.unwrap_or(self.begin())
     }
 
+    pub(super) fn needs_dead(&self, node: NodeId) -> bool {
+        self.goal.contains(&Goal::Dead(node))
+    }
+
     fn check(&self) -> Result<(), String> {
         self.cast.check()?;
         let kept = self.right.iter().chain(&self.wrong).filter_map(|answer| answer.keep);
@@ -193,16 +201,24 @@ impl Part {
     /// What Next does after these moments, which led to `sandbox`.
     pub(super) fn next(&self, sandbox: &Sandbox, moments: &[String]) -> Next {
         let autoplay = || sandbox.next().map_or(Next::Nothing, Next::Play);
-        let Some(guide) = self.guide() else { return autoplay() };
+        let guide = self.guide().unwrap_or_default();
         let shared = moments.iter().zip(&guide).take_while(|(played, guided)| played == guided).count();
-        if shared == moments.len() {
-            return guide.get(shared).cloned().map_or_else(autoplay, Next::Play);
+        if shared == moments.len() && shared < guide.len() {
+            return Next::Play(guide[shared].clone());
         }
-        let has_ended = sandbox.next().is_none() || (moments == self.script && shared < guide.len());
-        if has_ended && self.verdict(sandbox, moments).state != State::Met {
-            Next::Rewind(shared)
-        } else {
-            autoplay()
+        let state = self.verdict(sandbox, moments).state;
+        if state == State::Met || self.mistake.is_some() {
+            return autoplay();
+        }
+        if moments == self.script && shared < guide.len() {
+            return Next::Rewind(shared);
+        }
+
+        let search = || (state != State::Missed).then(|| helpful_move(self, sandbox, moments)).flatten();
+        match sandbox.oldest_delivery().or_else(search) {
+            Some(helpful) => Next::Play(helpful),
+            None if self.right.is_empty() || shared == moments.len() => autoplay(),
+            None => Next::Rewind(shared),
         }
     }
 

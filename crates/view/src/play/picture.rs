@@ -184,7 +184,6 @@ fn ballots(sandbox: &Sandbox) -> Vec<String> {
 fn arrow(sandbox: &Sandbox, envelope: &Envelope, number: usize) -> Arrow {
     let (from, to) = (envelope.from.to_string(), envelope.to.to_string());
     let waits = envelope.end.is_none();
-    let is_paused = sandbox.processes().get(&envelope.to).is_some_and(|process| process.is_paused);
     let name = if number > 1 { format!("{from}-{to}.{number}") } else { format!("{from}-{to}") };
     Arrow {
         from,
@@ -202,17 +201,20 @@ fn arrow(sandbox: &Sandbox, envelope: &Envelope, number: usize) -> Arrow {
         },
         order: matches!(envelope.summary, MessageSummary::Propose).then(|| envelope.drink_names.join(", ")),
         names_slots: !sandbox.cast().two_phase && !numbered_values(sandbox, envelope).is_empty(),
-        arrives: (waits && !is_paused).then_some(name),
+        arrives: (waits && !sandbox.is_paused(envelope.to)).then_some(name),
+    }
+}
+
+fn state(sandbox: &Sandbox, node: NodeId) -> &'static str {
+    match sandbox.processes().get(&node) {
+        Some(process) if process.actor.is_none() => "dead",
+        Some(process) if process.is_paused => "paused",
+        Some(_) | None => "up",
     }
 }
 
 fn lane(sandbox: &Sandbox, node: NodeId, slots: &[Slot]) -> Lane {
-    let process = sandbox.processes().get(&node);
-    let state = match process {
-        Some(process) if process.actor.is_none() => "dead",
-        Some(process) if process.is_paused => "paused",
-        Some(_) | None => "up",
-    };
+    let state = state(sandbox, node);
     let name = |ballot: &Ballot| (!ballot.is_none()).then(|| ballot.to_string());
     let promises = sandbox.lanes().promises.get(&node).into_iter().flatten();
     let promises = promises.map(|(at, ballot)| (*at, name(ballot))).collect();
@@ -225,7 +227,7 @@ fn lane(sandbox: &Sandbox, node: NodeId, slots: &[Slot]) -> Lane {
         group: group_of(node),
         says: node_label(sandbox, node, state),
         state,
-        can: actions(sandbox, node, state),
+        can: actions(sandbox, node),
         promises,
         leads,
         gone,
@@ -248,7 +250,9 @@ fn cell(sandbox: &Sandbox, node: NodeId, slot: Slot) -> Option<Cell> {
     }
 }
 
-fn actions(sandbox: &Sandbox, node: NodeId, state: &str) -> Vec<Action> {
+/// The menu of a process.
+pub(super) fn actions(sandbox: &Sandbox, node: NodeId) -> Vec<Action> {
+    let state = state(sandbox, node);
     let mut actions = Vec::new();
     let mut add = |text: String, happens: String| actions.push(Action { text, happens });
     if let Some(client) = sandbox.clients().get(&node) {

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cast::Cast;
 use super::goal::Goal;
+use super::hint::advice;
 use super::lesson::{Lesson, Next, OWN};
 use super::moves::check_length;
 use super::picture::{Run, picture};
@@ -47,6 +48,8 @@ pub struct PlayResponse {
     twin: Option<Run>,
     solved: bool,
     verdict: Option<Verdict>,
+    /// The next step, if the task is open and no message can arrive.
+    hint: Option<String>,
     /// Why Next can do nothing.
     stuck: Option<String>,
     /// How many moments Next keeps, if it goes back to show a solution.
@@ -68,6 +71,7 @@ pub fn answer(request: PlayRequest) -> Result<PlayResponse, String> {
             twin: None,
             solved: false,
             verdict: None,
+            hint: None,
             stuck: None,
             rewind: None,
             lesson: None,
@@ -95,16 +99,22 @@ pub fn answer(request: PlayRequest) -> Result<PlayResponse, String> {
     let moments = moments.or(part.map(|part| part.script.clone())).unwrap_or_default();
     check_length(&moments)?;
     let step = request.step.unwrap_or(part.map_or(moments.len(), |part| part.begin())).min(moments.len());
-    let (mut verdict, mut stuck, mut rewind) = (None, None, None);
+    let (mut verdict, mut hint, mut stuck, mut rewind) = (None, None, None, None);
     let mut play = |mistake, title| {
         let mut sandbox = Sandbox::new(cast, mistake);
         let mut narrated = sandbox.play_all(&moments[..step])?;
         let mut picture = picture(&sandbox, part.and_then(|part| part.goal.iter().find_map(Goal::slot)));
-        verdict = part.map(|part| part.verdict(&sandbox, &moments[..step]));
-        match part.map(|part| part.next(&sandbox, &moments[..step])) {
-            Some(Next::Play(moment)) => picture.next = Some(moment),
-            Some(Next::Rewind(kept)) => (picture.next, rewind) = (None, Some(kept)),
-            Some(Next::Nothing) | None => {}
+        if let Some(part) = part {
+            let state = verdict.insert(part.verdict(&sandbox, &moments[..step])).state;
+            let next = part.next(&sandbox, &moments[..step]);
+            if state != State::Met && part.mistake.is_none() && sandbox.oldest_delivery().is_none() {
+                hint = Some(advice(part, &sandbox, step, &next));
+            }
+            match next {
+                Next::Play(moment) => picture.next = Some(moment),
+                Next::Rewind(kept) => (picture.next, rewind) = (None, Some(kept)),
+                Next::Nothing => {}
+            }
         }
         stuck = sandbox.viable_proposers().err().filter(|_| picture.next.is_none());
         narrated.extend(sandbox.play_all(&moments[step..])?);
@@ -121,6 +131,7 @@ pub fn answer(request: PlayRequest) -> Result<PlayResponse, String> {
         twin,
         solved,
         verdict,
+        hint,
         stuck,
         rewind,
         lesson: lesson.filter(|_| request.load),

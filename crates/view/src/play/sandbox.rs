@@ -267,6 +267,10 @@ impl Sandbox {
         self.processes.get(&node).is_none_or(|process| process.actor.is_some())
     }
 
+    pub(super) fn is_paused(&self, node: NodeId) -> bool {
+        self.processes.get(&node).is_some_and(|process| process.is_paused)
+    }
+
     pub(crate) fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
         self.cuts.contains(&(one.min(other), one.max(other)))
     }
@@ -363,8 +367,7 @@ impl Sandbox {
             let Some(BackgroundMessage { from, to, message, .. }) = self.background.remove(at) else {
                 return;
             };
-            let is_paused = self.processes.get(&to).is_some_and(|process| process.is_paused);
-            if !self.is_cut(from, to) && !is_paused && self.is_harmless(to, &message) {
+            if !self.is_cut(from, to) && !self.is_paused(to) && self.is_harmless(to, &message) {
                 self.step(to, |actor| actor.receive(from, message));
             }
         }

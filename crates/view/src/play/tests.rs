@@ -1,6 +1,7 @@
 //! Lessons and Play, through every choice that the page offers. [`model`] says what is true.
 //!
 //! `SYNOD_VIEW_ALL=1` tries the choices at every moment of every answer, and more random games.
+//! `SYNOD_VIEW_SEED=N` repeats the random games of one seed in the lessons.
 
 mod model;
 
@@ -67,9 +68,45 @@ impl<'a> Game<'a> {
             self.is_missed |= verdict.state == State::Missed;
             page += &format!(" {}", verdict.reason);
         }
-        if let Err(claim) = self.model.check(&page, &json!(tally(&self.sandbox, self.sandbox.highest_slot())))
-        {
+        let picture = picture(&self.sandbox, None);
+        for lane in &picture.lanes {
+            assert!(
+                self.model.agrees_with(lane, &picture.slots, &self.sandbox),
+                "{lane:?} is false: {played:?}"
+            );
+        }
+        if let Err(claim) = self.model.check(&page, &json!(picture.race)) {
             panic!("`{claim}` is false in `{page}`: {played:?}");
+        }
+    }
+
+    /// Delivers up to so many messages, oldest first.
+    fn deliver(&mut self, most: usize) {
+        for _ in 0..most {
+            let Some(oldest) = self.sandbox.oldest_delivery() else { return };
+            self.play(&oldest);
+        }
+    }
+
+    /// Plays a few moves that the page offers. Most of them deliver a message, in any order.
+    fn wander(&mut self, random: &mut Random) {
+        let faults = 2 + random.below(10);
+        for _ in 0..random.below(40) {
+            let mut choices = choices(&self.sandbox);
+            match random.below(faults + 2) {
+                0 => {}
+                1 => {
+                    choices.retain(|it| it.starts_with("wait-p") || it.ends_with("-tea") || it.ends_with('x'))
+                }
+                2 => choices.retain(|it| it.as_bytes()[1].is_ascii_digit() || it.contains("-p")),
+                _ if self.sandbox.oldest_delivery().is_none() => {
+                    choices = Vec::from_iter(self.sandbox.next())
+                }
+                _ => choices.retain(|it| it.as_bytes()[1].is_ascii_digit() && !it.ends_with(['x', '*'])),
+            }
+            if let Some(choice) = choices.get(random.below(choices.len() as u64) as usize) {
+                self.play(choice);
+            }
         }
     }
 
@@ -140,6 +177,64 @@ fn after_every_choice_the_page_tells_the_truth_to_the_end() {
     println!("{games} games");
 }
 
+/// Plays like a reader who never presses Next: delivers every message, and then does what the page
+/// advises. That must solve the task, and an advised move must not end in the advice to go back.
+fn follow_hints(lesson: &Lesson, part: usize, mut game: Game) {
+    let mut was_advised = false;
+    for _ in 0..200 {
+        let played = game.sandbox.played().to_vec();
+        if lesson.parts[part].verdict(&game.sandbox, &played).state == State::Met {
+            return;
+        }
+        if let Some(delivery) = game.sandbox.oldest_delivery() {
+            game.play(&delivery);
+            continue;
+        }
+
+        let request = json!({ "lesson": lesson.name, "part": part, "moments": played, "step": played.len() });
+        let page = ask(request).unwrap();
+        let hint = page["hint"].as_str().unwrap_or_else(|| panic!("no next step: {played:?}"));
+        let advice = hint.split("**").nth(1).unwrap();
+        if let Some(kept) = advice.strip_prefix("go back to moment ") {
+            assert!(!was_advised, "the advice led nowhere: {played:?}");
+            game = Game::new(game.sandbox.cast(), game.part);
+            played[..kept.parse().unwrap()].iter().for_each(|moment| game.play(moment));
+            // The reader needs an idea here, so take that of the sample answer.
+            let solution = lesson.parts[part].moments_of(&lesson.parts[part].right[0]);
+            solution[game.sandbox.played().len()..].iter().for_each(|moment| game.play(moment));
+        } else {
+            let mut lanes = picture(&game.sandbox, None).lanes.into_iter();
+            let menu = lanes.find(|lane| hint.contains(&format!("beside {}", lane.id))).unwrap().can;
+            game.play(&menu.iter().find(|action| action.text == advice).unwrap().happens);
+        }
+        was_advised = true;
+    }
+    panic!("the advice has no end: {:?}", game.sandbox.played());
+}
+
+#[test]
+fn after_random_moves_in_every_part_the_page_tells_the_truth_and_names_a_move_that_helps() {
+    let seeds = match std::env::var("SYNOD_VIEW_SEED") {
+        Ok(seed) => vec![seed.parse().unwrap()],
+        Err(_) => Vec::from_iter(0..if is_long() { 100 } else { 4 }),
+    };
+    let lessons = Lesson::own();
+    for seed in seeds {
+        let mut random = Random::new(seed);
+        for lesson in &lessons {
+            // Beside a run with a mistake, the reader has no moves.
+            for (number, part) in lesson.parts.iter().enumerate().filter(|(_, it)| it.mistake.is_none()) {
+                println!("SYNOD_VIEW_SEED={seed}: #learn/{}/{number}", lesson.name);
+                let mut game = Game::new(part.cast, Some(part));
+                let kept = part.fixed() + random.below((part.begin() - part.fixed() + 1) as u64) as usize;
+                part.script[..kept].iter().for_each(|moment| game.play(moment));
+                game.wander(&mut random);
+                follow_hints(lesson, number, game);
+            }
+        }
+    }
+}
+
 /// Presses Next until it does nothing. Returns each verdict, and all that the page has said.
 fn press_next(part: &Part, mut moments: Vec<String>) -> (Vec<State>, String) {
     let (mut sandbox, mut states, mut page) = (part.after(&moments).unwrap(), Vec::new(), String::new());
@@ -184,6 +279,43 @@ fn next_alone_finishes_every_part_in_the_words_of_the_paper() {
         for answer in &part.wrong {
             let (states, _) = press_next(part, part.moments_of(answer));
             assert_eq!(states.last(), Some(&State::Met), "after {answer:?}");
+        }
+    }
+}
+
+#[test]
+fn the_advice_never_changes_the_setup() {
+    for (moments, advice) in [(json!([]), "**Next**"), (json!(["kill-a1"]), "**Start over**")] {
+        let page = ask(json!({ "lesson": "majority", "moments": moments })).unwrap();
+        assert!(page["hint"].as_str().unwrap().contains(advice), "{}", page["hint"]);
+    }
+}
+
+#[test]
+fn a_disk_is_replaced_by_one_choice_whenever_it_is_made() {
+    let lesson = Lesson::own().into_iter().find(|lesson| lesson.name == "disk").unwrap();
+    for (part, before) in lesson.parts.iter().flat_map(|part| [0, 1, 4, 99].map(|before| (part, before))) {
+        let mut game = Game::new(part.cast, Some(part));
+        part.script.iter().for_each(|moment| game.play(moment));
+        game.deliver(before);
+        game.play("replace-a3");
+        game.deliver(99);
+        assert_eq!(check_goals(&game.sandbox, &part.goal).state, State::Met, "{:?}", game.sandbox.played());
+    }
+}
+
+#[test]
+fn a_participant_waits_for_the_decision_on_its_own_order_and_can_ask_for_it() {
+    for first_slot in [Slot(1), Slot(2)] {
+        let cast = Cast { clients: 1, proposers: 1, acceptors: 1, learners: 0, two_phase: true, first_slot };
+        let mut game = Game::new(cast, None);
+        for (moves, says) in [
+            ("put-c1-tea c1-p1 p1-a1 a1-p1 p1-a1x", "said yes"),
+            ("put-c1-coffee c1-p1 p1-a1 a1-p1 p1-a1 a1-p1", "said yes"),
+            ("kill-p1 kill-a1 start-a1 start-p1 wait-a1 a1-p1 p1-a1", "is free"),
+        ] {
+            moves.split(' ').for_each(|next| game.play(next));
+            assert!(picture(&game.sandbox, None).lanes[2].says.starts_with(says), "after {moves}");
         }
     }
 }
@@ -252,18 +384,7 @@ fn next_ends_every_duel() {
             },
             None,
         );
-        for _ in 0..5 + random.below(40) {
-            let mut choices = choices(&game.sandbox);
-            match random.below(8) {
-                0 => {}
-                1 => choices.retain(|it| it.starts_with("wait-p") || it.ends_with("-tea")),
-                2 | 3 => choices.retain(|it| it.as_bytes()[1].is_ascii_digit()),
-                _ => choices = game.sandbox.next().into_iter().collect(),
-            }
-            if let Some(choice) = choices.get(random.below(choices.len() as u64) as usize) {
-                game.play(choice);
-            }
-        }
+        game.wander(&mut random);
         game.finish();
     }
 }

@@ -1,11 +1,13 @@
 //! Whether a goal is met, and why not. Every reason names facts of the run: votes and ballots.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, NodeId, Slot};
 
 use super::client::with_article;
-use super::envelope::{Envelope, Fate};
+use super::envelope::{Envelope, Fate, accept_of};
 use super::goal::Goal;
 use super::labels::envelope_label;
 use super::moment::{count, names};
@@ -57,9 +59,10 @@ fn check_goal(sandbox: &Sandbox, goal: &Goal) -> Verdict {
             Goal::Chosen(drink) => met_if(sandbox.chosen().keys().any(|slot| sandbox.drinks_at(*slot) == *drink), format!("No majority has accepted {}.", with_article(drink))),
             Goal::Preempted(who, slot) => check_preemption(sandbox, who, *slot),
             Goal::Adopts(who, drink, slot) => check_adoption(sandbox, who, drink, *slot),
+            Goal::Yields(rival, who) => check_yield(sandbox, *rival, who),
             Goal::Has(client, drink) => met_if(sandbox.clients()[client].got.as_ref() == Some(drink), format!("{client} has no {drink}.")),
             Goal::Read { client, drink, learner, is_peek } => check_read(sandbox, *client, drink, *learner, *is_peek),
-            Goal::Refused(client) => met_if(sandbox.clients()[client].was_refused, format!("No order of {client} has been refused.")),
+            Goal::Refused(client) => met_if(sandbox.clients()[client].was_refused, format!("{client} hasn’t been told no.")),
             Goal::Messages(max) => check_messages(sandbox, *max),
             Goal::Lost(min) => {
                 let lost = until_served(sandbox).filter(|(_, fate)| *fate == Fate::Lost).count();
@@ -77,8 +80,11 @@ fn check_goal(sandbox: &Sandbox, goal: &Goal) -> Verdict {
             },
             Goal::Knows(learner, slot) => met_if(sandbox.applied(*learner) >= *slot, format!("{learner} doesn’t know slot {slot}.")),
             Goal::Wait(min) => {
-                let has_accept_pending = |node: NodeId| sandbox.waiting().any(|envelope| envelope.to == node && matches!(envelope.summary, MessageSummary::Accept { .. }));
-                let blocked: Vec<NodeId> = sandbox.acceptors().filter(|node| sandbox.waits_for(*node).is_some() && !has_accept_pending(*node)).collect();
+                let is_blocked = |node: &NodeId| sandbox.waits_for(*node).is_some_and(|asked| {
+                    let mut decisions = sandbox.waiting().filter(|envelope| envelope.to == *node).filter_map(|envelope| accept_of(&envelope.summary));
+                    !decisions.any(|(ballot, _)| ballot == asked)
+                });
+                let blocked: Vec<NodeId> = sandbox.acceptors().filter(is_blocked).collect();
                 let why = "The others haven’t said yes, or the decision was sent to them.";
                 met_if(blocked.len() >= *min, format!("Blocked: {}. {why}", names(blocked)))
             }
@@ -138,6 +144,30 @@ fn check_adoption(sandbox: &Sandbox, who: &str, drink: &str, slot: Slot) -> Verd
     verdict
 }
 
+fn check_yield(sandbox: &Sandbox, rival: NodeId, who: &str) -> Verdict {
+    let mut prepares = sandbox.envelopes().iter().filter_map(|envelope| match envelope.summary {
+        MessageSummary::Prepare { ballot } => Some((ballot, envelope.sent)),
+        _ => None,
+    });
+    let Some((ballot, began)) = prepares.find(|(ballot, _)| is_named(*ballot, who)) else {
+        return State::Open.because(format!("{who} hasn’t begun Phase 1."));
+    };
+    let campaign = prepares.find(|(other, _)| *other > ballot && rival == other.proposer.into());
+
+    let in_time = began..campaign.map_or(f64::MAX, |(_, at)| at);
+    let has_asked = sandbox.lanes().held_back.iter().any(|(node, at)| *node == rival && in_time.contains(at));
+    let votes =
+        sandbox.lanes().votes.iter().filter(|vote| vote.ballot == ballot && in_time.contains(&vote.at));
+    let voters = BTreeSet::from_iter(votes.map(|vote| vote.acceptor));
+    match campaign {
+        Some((other, _)) if !has_asked || voters.len() < sandbox.cluster().quorums.phase2() => {
+            State::Missed.because(format!("{rival} didn’t hold back: it sent prepare requests for {other}."))
+        }
+        _ if has_asked => MET,
+        _ => State::Open.because(format!("{rival} hasn’t asked who leads.")),
+    }
+}
+
 fn check_read(sandbox: &Sandbox, client: NodeId, drink: &str, learner: NodeId, is_peek: bool) -> Verdict {
     let answered =
         || sandbox.clients()[&client].reads.iter().filter_map(|read| Some((read, read.answer.as_deref()?)));
@@ -157,7 +187,7 @@ fn check_read(sandbox: &Sandbox, client: NodeId, drink: &str, learner: NodeId, i
         Some((read, got)) if read.is_peek && !is_peek && got == drink => State::Wrong.because(format!(
             "That was luck: {learner} asked no acceptor. Ask so that no old answer is allowed."
         )),
-        _ => State::Open.because(format!("{client} still has to ask {learner}.")),
+        _ => State::Open.because(format!("{client} hasn’t got that answer from {learner}.")),
     }
 }
 

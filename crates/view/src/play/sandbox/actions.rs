@@ -139,7 +139,7 @@ impl Sandbox {
         let (message, summary, drinks, sent) =
             (envelope.message.clone(), envelope.summary, envelope.drinks.clone(), envelope.sent);
 
-        if self.processes.get(&to).is_some_and(|process| process.is_paused) && delivery != Delivery::Lost {
+        if self.is_paused(to) && delivery != Delivery::Lost {
             return Err(format!("{to} is paused; resume it first"));
         }
         if delivery == Delivery::Lost {
@@ -210,11 +210,27 @@ impl Sandbox {
         }
 
         let delivered = Delivered { envelope: index, from, to, summary, drinks, replies, before };
-        Ok(if self.cast.two_phase {
-            narration::two_phase::delivery(self, &delivered)
-        } else {
-            narration::delivery(self, &delivered)
-        })
+        if self.cast.two_phase {
+            return Ok(narration::two_phase::delivery(self, &delivered));
+        }
+        let mut moment = narration::delivery(self, &delivered);
+        if let Some(leader) = self.continue_replacement() {
+            moment.what += &format!(" Then {leader} goes on with the change of members.");
+        }
+        Ok(moment)
+    }
+
+    /// A membership change proceeds with the leader's heartbeats, which the user doesn't see. So
+    /// once nothing is in flight, time passes for a leader that is changing the members. Returns
+    /// that leader, if it has sent a visible message.
+    fn continue_replacement(&mut self) -> Option<NodeId> {
+        if self.waiting().next().is_some() {
+            return None;
+        }
+        let is_changing = |node: &NodeId| self.status(*node).is_some_and(|it| it.next_roster.is_some());
+        let leader = self.leaders().into_iter().filter(|node| self.is_up(*node)).find(is_changing)?;
+        self.advance_clock(leader, self.envelopes.len());
+        self.waiting().next().map(|_| leader)
     }
 
     fn on_kill(&mut self, node: NodeId) -> Result<Moment, String> {
@@ -329,12 +345,11 @@ impl Sandbox {
         Moment::new(node, Mark::Fault, explanation)
     }
 
-    /// Performs the operator's next step in replacing an acceptor's disk. The user repeats this
-    /// move until the replacement is complete.
+    /// Asks the leader, as the operator would, for a membership change that adds an acceptor's new
+    /// disk to the roster.
     ///
     /// If the disk is still empty, this first initializes it with the cluster's identity and a new
-    /// disk id (`FormStep::Join`). The disk isn't in the roster yet, so its votes don't count. Each
-    /// move then asks the leader for a membership change that adds the disk to the roster.
+    /// disk id (`FormStep::Join`). The disk isn't in the roster yet, so its votes don't count.
     fn on_replace(&mut self, acceptor: AcceptorId) -> Result<Moment, String> {
         let node = NodeId::from(acceptor);
         if !self.runs(node) {
@@ -362,16 +377,11 @@ impl Sandbox {
         next.disks.insert(acceptor, disk);
         let change = ReconfigRequest { next, without: BTreeSet::new() };
         let mut answer = ReconfigReply::NotLeading { leader: None };
-        let first = self.envelopes.len();
         for proposer in self.leaders() {
             answer = self.request_reconfiguration(proposer, change.clone()).unwrap_or(answer);
             self.deliver_background();
-            if matches!(answer, ReconfigReply::UnderWay(_))
-                && self.envelopes.iter().all(|envelope| envelope.end.is_some())
-            {
-                self.advance_clock(proposer, first);
-            }
         }
+        self.continue_replacement();
 
         let explanation = match answer {
             _ if self.rosters().now.is_member((acceptor, disk)) => Explanation::new(
@@ -521,7 +531,7 @@ impl Sandbox {
             return Ok(Moment::new(node, Mark::Plain, explanation));
         }
 
-        if !self.runs(node) || self.processes[&node].is_paused {
+        if !self.is_up(node) {
             return Err(format!("{node} doesn't run"));
         }
         let before = self.status(node);
@@ -550,11 +560,14 @@ impl Sandbox {
     /// Lets time pass for a proposer, but not for the acceptors. If the acceptors have recently
     /// heard from a leader, the proposer's pre-vote therefore fails.
     fn on_probe(&mut self, node: NodeId) -> Result<Moment, String> {
-        if !self.is_follower(node) || !self.runs(node) || self.processes[&node].is_paused {
+        if !self.is_follower(node) || !self.is_up(node) {
             return Err(format!("{node} can't ask who leads: only a running proposer that doesn't lead can"));
         }
         let (before, first) = (self.status(node), self.envelopes.len());
         self.advance_clock(node, first);
+        if self.envelopes.len() == first {
+            self.lanes.held_back.push((node, self.at));
+        }
         Ok(narration::probe(self, node, before.as_ref(), &(first..self.envelopes.len())))
     }
 

@@ -14,8 +14,8 @@ use crate::play::envelope::Envelope;
 use crate::play::moment::names;
 
 impl Sandbox {
-    fn is_up(&self, node: NodeId) -> bool {
-        self.processes.get(&node).is_none_or(|process| process.actor.is_some() && !process.is_paused)
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
+        self.runs(node) && !self.is_paused(node)
     }
 
     fn all_up(&self, is_wanted: fn(&NodeId) -> bool) -> impl Iterator<Item = NodeId> {
@@ -66,6 +66,12 @@ impl Sandbox {
             )),
             false => Ok(proposers),
         }
+    }
+
+    /// The move that delivers the oldest message that the reader can click.
+    pub(crate) fn oldest_delivery(&self) -> Option<String> {
+        let envelope = self.waiting().find(|envelope| !self.is_paused(envelope.to))?;
+        Some(format!("{}-{}", envelope.from, envelope.to))
     }
 
     /// The next move. Returns `None` if nothing is left to do, or if no message can be delivered
