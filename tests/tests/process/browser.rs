@@ -81,11 +81,26 @@ impl Browser {
         self.ask("/url", Some(json!({ "url": url }))).unwrap();
     }
 
-    /// Makes the page so many pixels wide.
-    pub(crate) fn narrow(&self, width: u32) {
-        let size = json!({ "width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false });
-        let order = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
-        self.ask("/goog/cdp/execute", Some(order)).unwrap();
+    fn devtools(&self, command: &str, parameters: Value) -> Value {
+        self.ask("/goog/cdp/execute", Some(json!({ "cmd": command, "params": parameters }))).unwrap()
+    }
+
+    /// Makes the page so many pixels wide and high.
+    pub(crate) fn resize(&self, width: u32, height: u32) {
+        let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        self.devtools("Emulation.setDeviceMetricsOverride", size);
+    }
+
+    /// Prints the page on A4, and returns the number of sheets.
+    pub(crate) fn print(&self) -> usize {
+        let printed = self.devtools("Page.printToPDF", json!({ "paperWidth": 8.27, "paperHeight": 11.69 }));
+        let pdf = BASE64_STANDARD.decode(printed["data"].as_str().unwrap()).unwrap();
+        String::from_utf8_lossy(&pdf).matches("/Type /Page\n").count()
+    }
+
+    /// Directs all further calls to the page's first frame.
+    pub(crate) fn enter_frame(&self) {
+        self.ask("/frame", Some(json!({ "id": 0 }))).unwrap();
     }
 
     /// Saves a picture of the window in `target/tmp`, for people to look at.

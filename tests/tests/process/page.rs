@@ -83,6 +83,63 @@ fn a_lesson_is_solved_by_mouse_and_by_keyboard_and_shared() {
 }
 
 #[test]
+fn explanations_and_errors_are_seen_in_a_small_window() {
+    let Some(browser) = browser() else { return };
+    let view = View::start(&["play", "--port", "0"]);
+    let is_seen = |selector: &str| {
+        browser.wait_until(&format!(
+            "(box => box?.top >= 0 && box.bottom <= document.querySelector('footer').offsetTop)\
+             (document.querySelector('{selector}')?.getBoundingClientRect())"
+        ));
+    };
+    for (lesson, width, height) in [("duel", 1366, 650), ("log", 1280, 600), ("minority", 1920, 700)] {
+        browser.resize(width, height);
+        browser.go(&format!("{}#learn/{lesson}", view.address));
+        browser.wait_until(&format!("location.hash.startsWith('#learn/{lesson}/')"));
+        is_seen(".now");
+        browser.evaluate("scrollTo(0, 9999)");
+        browser.drop_file("faulty.toml", "title = 3");
+        is_seen(".trouble");
+    }
+    for mistyped in ["learn/duel/-1", "learn/duel/0/1.5", "learn/%zz", "play/2-x-3-1"] {
+        browser.go("about:blank");
+        browser.go(&format!("{}#{mistyped}", view.address));
+        browser.wait_until("document.querySelector('.trouble')?.textContent.includes('is mistyped')");
+    }
+}
+
+#[test]
+fn every_click_counts_while_the_answers_are_late() {
+    let Some(browser) = browser() else { return };
+    let view = View::start(&["play", "--port", "0"]);
+    browser.go(&format!("{}#learn/agreement/0/3/wait-p1/put-c1-tea/wait-p1", view.address));
+    browser.wait_until("document.querySelector('[data-move]')");
+    browser.evaluate(
+        "void (window.fetch = ((fetch, gate) => (...all) => gate.then(() => fetch(...all)))\
+         (fetch.bind(window), new Promise(open => (window.release = open))))",
+    );
+    // The second message becomes the oldest, and a double click delivers a message once.
+    for message in ["p1-a1", "p1-a1.2", "p1-a2", "p1-a2"] {
+        browser.click(&format!("[data-move='{message}']"));
+    }
+    browser.evaluate("document.querySelector(\"[data-move='c1-p1']\").focus()");
+    browser.press(&['X', RIGHT]);
+    browser.evaluate("release()");
+    browser.wait_until("location.hash.endsWith('/wait-p1/p1-a1/p1-a1/p1-a2/c1-p1x/p1-a3')");
+}
+
+#[test]
+fn each_worksheet_is_one_page_and_asks_for_no_click() {
+    let Some(browser) = browser() else { return };
+    let view = View::start(&["play", "--port", "0"]);
+    browser.go(&format!("{}#print", view.address));
+    browser.wait_until("document.querySelector('.lanes svg')");
+    assert_eq!(browser.evaluate("document.querySelectorAll('article').length"), browser.print());
+    let for_screens = "document.body.innerText.match(/click|press |⋮|(go|step) back/gi)";
+    assert_eq!(browser.evaluate(for_screens), serde_json::Value::Null);
+}
+
+#[test]
 #[ignore = "takes a minute; scripts/check.sh runs it"]
 fn next_alone_finishes_every_lesson_at_every_width() {
     let Some(browser) = browser() else { return };
@@ -92,7 +149,7 @@ fn next_alone_finishes_every_lesson_at_every_width() {
     let lessons = browser.evaluate("fetch('contents').then(answer => answer.json())")["lessons"].take();
     assert!(lessons.as_array().unwrap().len() >= 11, "{lessons}");
     for width in [360, 900, 1400] {
-        browser.narrow(width);
+        browser.resize(width, 800);
         // The board has followed once the lanes fill their column.
         browser.wait_until(&format!(
             "innerWidth === {width} && (lanes => lanes.firstChild?.clientWidth === lanes.clientWidth)\
@@ -155,6 +212,18 @@ fn not_in_ci_a_site_works_on_a_plain_web_server_and_then_without_it() {
     view.address += "paxos/";
     learn(&browser, &view);
     browser.wait_until("navigator.serviceWorker.controller");
+
+    // A teacher pastes the copied HTML into a page of another origin.
+    browser.go(&format!("{}#learn/short", view.address));
+    browser.wait_until("location.hash.startsWith('#learn/short/')");
+    browser.evaluate("void (navigator.clipboard.writeText = async text => (window.shared = text))");
+    browser.click(".extras button");
+    std::fs::write(folder.join("course.html"), browser.evaluate("shared").as_str().unwrap()).unwrap();
+    browser.go(&view.address.replace("127.0.0.1", "localhost").replace("paxos/", "course.html"));
+    browser.enter_frame();
+    browser.click("[data-move='p1-a2']");
+    browser.wait_until(&format!("{DONE} && !document.querySelector('header').offsetHeight"));
+
     let address = format!("{}?embed#learn/short", view.address);
     drop(view);
     browser.go(&address);
@@ -223,7 +292,7 @@ fn learn(browser: &Browser, view: &View) {
     // At every width the page fits, and no choice covers another.
     browser.go(&format!("{}#learn/highest", view.address));
     for width in [1400, 900, 640, 360] {
-        browser.narrow(width);
+        browser.resize(width, 800);
         browser.wait_until(&format!(
             "(all => all.length === 3 && all.every((a, i) => a.width > 99 && a.right <= {width} && \
              all.slice(0, i).every(b => b.bottom <= a.top || b.right <= a.left)))\
@@ -231,7 +300,7 @@ fn learn(browser: &Browser, view: &View) {
              && document.documentElement.scrollWidth <= {width}"
         ));
     }
-    browser.narrow(1400);
+    browser.resize(1400, 800);
 
     // A dropped lesson travels in the address.
     browser.drop_file("short.toml", teachers_lesson());
@@ -261,7 +330,7 @@ fn a_live_cluster_shows_how_an_acceptor_is_killed_and_comes_back() {
     // At every width the headline has room, and the timeline is whole, with labels that don't
     // touch.
     for width in [900, 360] {
-        browser.narrow(width);
+        browser.resize(width, 800);
         browser.wait_until(&format!(
             "(labels => labels.length > 1 && labels.every((label, i) => label.right <= {width} && \
              labels.slice(0, i).every(other => other.right < label.left || label.right < other.left)))\

@@ -3,7 +3,7 @@
 // @ts-check
 import { html, render, useEffect, useRef, useState } from "./dom.js";
 import { here, rewrite, visit } from "./address.js";
-import { Board, Legend, Track } from "./board.js";
+import { Board, Legend, Track, Trouble } from "./board.js";
 import { ask, contents, pack, unpack } from "./engine.js";
 import { Lesson, More, Now, Sheets, STATES, Twins, word } from "./lesson.js";
 import { Live, NoCluster } from "./live.js";
@@ -17,21 +17,26 @@ const CAST = { clients: 2, proposers: 2, acceptors: 3, learners: 1 };
 const LOGO = html`<svg width="20" height="20" viewBox="0 0 20 20"><g fill="none" stroke="currentColor" stroke-width="2"><circle cx="10" cy="4" r="2.6" /><circle cx="4" cy="15.4" r="2.6" /><circle cx="16" cy="15.4" r="2.6" /></g>
   <path d="M8.8 6.4 5.3 13M11.2 6.4 14.7 13M6.8 15.4h6.4" stroke="currentColor" stroke-width="1.6" /></svg>`;
 
+const mistyped = part => { throw new Error(`“${part.slice(0, 40)}” is mistyped or incomplete. Check that you copied all of the address.`); };
+const number = part => (/^\d{1,4}$/.test(part) ? +part : mistyped(part));
+const decode = part => { try { return decodeURIComponent(part); } catch { return mistyped(part); } };
+
 /**
  * What an address asks for: `#learn/duel/0/14/p1-a1+p1-a2/a1-p1`. Without moments it is the
  * lesson's own story. A name with `@` holds a whole lesson, or a run of the judge.
  * A shared address ends with `~` and the release that made it.
  */
 async function parse(hash) {
-  let [tab, name, part, step, ...moments] = hash.replace(/^#|~.*$/g, "").split("/").map(decodeURIComponent);
-  const asked = { part: +part || 0, step: step ? +step : undefined, moments: moments.length ? moments.map(moment => moment.replaceAll("+", " ")) : undefined };
+  let [tab, name, part, step, ...moments] = hash.replace(/^#|~.*$/g, "").split("/").map(decode);
+  const asked = { part: number(part || "0"), step: step ? number(step) : undefined, moments: moments[0] ? moments.filter(Boolean).map(moment => moment.replaceAll("+", " ")) : undefined };
   if (tab === "live" || tab === "recording") return { tab };
   if (tab === "run") {
     name ||= contents.run && (await pack(JSON.stringify(contents.run)));
     return { tab, name, about: { run: await unpack(name) }, ...asked };
   }
   if (tab === "play") {
-    const [clients, proposers, acceptors, learners] = (name || "").split("-").map(Number), cast = acceptors ? { clients, proposers, acceptors, learners } : CAST;
+    const [clients, proposers, acceptors, learners] = (name ? name.match(/^\d\d?(-\d\d?){3}$/)?.[0].split("-") ?? mistyped(name) : Object.values(CAST)).map(Number);
+    const cast = { clients, proposers, acceptors, learners };
     return { tab, name: Object.values(cast).join("-"), about: { cast: { ...cast, first_slot: 1 } }, ...asked };
   }
   const find = () => lessons.find(lesson => !name || lesson.name === name), about = ({ name, source }) => ({ lesson: name, source });
@@ -66,36 +71,40 @@ function afterLastMoment({ lesson, name, part }, { picture, twin, rewind, solved
   if (solved && lesson.parts[part + 1]) return { hash: `#learn/${word(name)}/${part + 1}`, note: `Next opens part ${part + 2}.` };
 }
 
+/**
+ * The move that a click on the picture `seen` means in the picture `now`, unless it is no longer offered.
+ * A message keeps its place in the list, but its move changes when an older message arrives.
+ */
+function translate(move, seen, now) {
+  const [, name, fate] = move.match(/^(.*?)([x*]?)$/), letter = now.letters[seen.letters.findIndex(letter => letter.move === name)];
+  return letter ? letter.move && letter.move + fate : now.lanes.some(lane => lane.can.some(action => action.move === move)) && move;
+}
+
 function App() {
   const [scene, setScene] = useState({});
   const [recorded, setRecorded] = useState({});
   const [answer, setAnswer] = useState(null), [trouble, setTrouble] = useState(""), [height, setHeight] = useState(innerHeight);
-  // What was asked for last: keys may come faster than answers.
-  const latest = useRef({ number: 0, moments: undefined, step: 0 }), shown = useRef(null);
+  // The scene that was opened last, its latest answer, and the reader's actions that wait for their turn.
+  const latest = useRef({ scene: null, answer: null, actions: [] });
   // What the author of a dropped lesson should know. Readers of its address needn't.
   const warnings = useRef("");
-  shown.current = answer;
 
   /** Shows the scenario after `step` of `moments`; without them, the lesson's own story. */
   async function show(next, moments, step) {
-    const number = latest.current.number + 1;
-    latest.current = { number, moments, step };
-    try {
-      const got = await ask({ ...next.about, part: next.part, moments, step });
-      if (number !== latest.current.number) return;
-      Object.assign(got, { isStory: !moments, number });
-      latest.current.step = got.step;
-      setScene(next);
-      setAnswer(got);
-      setTrouble("");
-      rewrite(address(next, got));
-    } catch (error) {
-      if (number !== latest.current.number) return;
-      // What is shown stays, and Next goes on from there.
-      const answer = shown.current;
-      if (answer) answer.number = number;
-      latest.current = { number, moments: answer?.isStory ? undefined : answer?.moments, step: answer?.step ?? 0 };
-      setTrouble(String(error.message ?? error));
+    const got = await ask({ ...next.about, part: next.part, moments, step });
+    if (next !== latest.current.scene) return;
+    latest.current.answer = Object.assign(got, { isStory: !moments });
+    setScene(next);
+    setAnswer(got);
+    setTrouble("");
+    rewrite(address(next, got));
+  }
+  /** Clicks may come faster than answers. So each action waits for the answer to the one before, and gets that answer. */
+  async function inTurn(action) {
+    const { actions } = latest.current;
+    if (scene !== latest.current.scene || actions.push(action) > 1) return;
+    for (; actions.length > 0 && scene === latest.current.scene; actions.shift()) {
+      try { await actions[0](latest.current.answer); } catch (error) { setTrouble(error.message); }
     }
   }
   /** Steps through the last minute of the live cluster, or through the one in a file. */
@@ -118,13 +127,20 @@ function App() {
     }
   };
   const open = async hash => {
-    const next = await parse(hash).catch(error => ({ trouble: error.message }));
-    if (hash !== location.hash) return;
-    scrollTo(0, 0);
-    if (!next.about) return latest.current.number++, setTrouble(next.trouble), setScene(next);
-    await show(next, next.moments, next.step);
-    setTrouble(trouble => trouble || warnings.current || doubt(hash));
-    warnings.current = "";
+    const opening = (latest.current = { actions: [] });
+    try {
+      const next = (opening.scene = await parse(hash));
+      if (opening !== latest.current || hash !== location.hash) return;
+      scrollTo(0, 0);
+      if (!next.about) return setTrouble(""), setScene(next);
+      await show(next, next.moments, next.step);
+      setTrouble(warnings.current || doubt(hash));
+      warnings.current = "";
+    } catch (error) {
+      if (opening !== latest.current) return;
+      setTrouble(`This address can’t be opened.\n${error.message}\n${doubt(hash)}`);
+      setScene({});
+    }
   };
   useEffect(() => {
     open(location.hash);
@@ -134,23 +150,23 @@ function App() {
   }, []);
 
   const moments = answer?.moments ?? [], step = answer?.step ?? 0;
-  const asked = () => latest.current.moments ?? moments;
-  const go = to => to >= 0 && to <= asked().length && show(scene, latest.current.moments, to);
-  const act = move => show(scene, [...asked().slice(0, latest.current.step), move], latest.current.step + 1);
+  const seek = (now, to) => to >= 0 && to <= now.moments.length && show(scene, now.isStory ? undefined : now.moments, to);
+  const play = (now, move) => move && show(scene, [...now.moments.slice(0, now.step), move], now.step + 1);
+  const go = to => inTurn(now => seek(now, to)), back = () => inTurn(now => seek(now, now.step - 1));
+  const act = move => inTurn(now => play(now, translate(move, answer.picture, now.picture)));
   const onward = answer && scene.about && afterLastMoment(scene, answer);
-  const next = () => {
-    if (latest.current.step < asked().length) return go(latest.current.step + 1);
-    if (answer.number !== latest.current.number || !onward) return;
-    if (onward.move) act(onward.move);
-    else if (onward.hash) visit(onward.hash);
-    else show(scene, moments.slice(0, onward.kept), onward.kept);
-  };
-  const back = () => go(latest.current.step - 1);
+  const next = () => inTurn(now => {
+    if (now.step < now.moments.length) return seek(now, now.step + 1);
+    const { move, hash, kept } = afterLastMoment(scene, now) ?? {};
+    if (kept !== undefined) return show(scene, now.moments.slice(0, kept), kept);
+    return hash ? visit(hash) : play(now, move);
+  });
   const keys = useRef(null);
   keys.current = !scene.about ? {} : { ArrowRight: next, ArrowLeft: back };
   useEffect(() => {
     const press = event => {
-      const does = keys.current[event.key];
+      // A key that is held must not run ahead of the answers.
+      const does = !(event.repeat && latest.current.actions.length > 0) && keys.current[event.key];
       if (does && !event.altKey && !event.ctrlKey && !event.metaKey && event.target.tagName !== "SELECT") does();
     };
     const resize = () => setHeight(innerHeight), hold = event => event.preventDefault();
@@ -168,20 +184,21 @@ function App() {
 
   if (scene.tab === "recording") return html`<${Top} tab="recording" />${recorded.recording
     ? html`<${Recorded} key=${recorded.number} recording=${recorded.recording} height=${height} />`
-    : html`<main class="words"><h1>A recorded minute</h1>${recorded.trouble && html`<p class="trouble">${recorded.trouble}</p>`}
+    : html`<main class="words"><h1>A recorded minute</h1><${Trouble} text=${recorded.trouble} />
       <p>Live cluster has a button to step through its last minute, and to save it.</p><${Opener} take=${take} /></main>`}`;
   if (scene.tab === "live") return html`<${Top} tab="live" />${live ? html`<${Live} height=${height} record=${record} />` : html`<${NoCluster} />`}`;
   if (scene.sheets) return html`<${Top} /><${Sheets} sheets=${scene.sheets} />`;
-  if (!scene.about) return html`<${Top} /><main>${trouble ? html`<p class="trouble">${trouble}</p><a href="#learn">To the first lesson</a>` : "Loading …"}</main>`;
+  if (!scene.about) return html`<${Top} /><main>${trouble ? html`<${Trouble} text=${trouble} /><a href="#learn">To the first lesson</a>` : "Loading …"}</main>`;
   const now = answer.told[step - 1], { picture, twin } = answer, isJudged = scene.tab === "run", state = answer.verdict?.state ?? "open";
   const embed = () => `<iframe src="${link("?embed")}" title="Paxos" width="100%" height="760" style="border:0"></iframe>`;
   return html`<${Top} tab=${scene.tab} shares=${true} />
     <main>
-      ${trouble && html`<p class="trouble" role="alert">${trouble}</p>`}
-      ${scene.lesson ? html`<${Lesson} lessons=${lessons} scene=${scene} verdict=${answer.verdict} />` : isJudged ? html`<${Judged} mistake=${answer.title} />` : html`<${Free} cast=${scene.about.cast} />`}
+      <${Trouble} text=${trouble} />
+      ${scene.lesson ? html`<${Lesson} lessons=${lessons} scene=${scene} verdict=${answer.verdict} hint=${answer.hint} />` : isJudged ? html`<${Judged} mistake=${answer.title} />` : html`<${Free} cast=${scene.about.cast} />`}
       ${twin ? html`<${Twins} answer=${answer} />` : html`<div class="stage">
+        <${Now} moment=${now} lines=${isJudged} trouble=${!scene.lesson && answer.stuck} note=${step === moments.length && onward?.note} />
         <${Board} picture=${picture} hot=${now?.who} pulses=${scene.name === "agreement" && answer.isStory && picture.next} act=${!isJudged && act} height=${height - (isJudged ? 440 : 360)} />
-        <${Now} moment=${now} lines=${isJudged} trouble=${!scene.lesson && answer.stuck} note=${step === moments.length && onward?.note} /><${Legend} />
+        <${Legend} />
       </div>`}
       <${More} part=${scene.lesson?.parts[scene.part]} />
       <p class="extras"><${Opener} take=${take} />${scene.lesson && html`<a class="small" href=${`#print/${word(scene.name)}`}>Print</a>`}${alone && html`<${Copy} name="Copy HTML for your page" text=${embed} />`}</p>
@@ -191,7 +208,7 @@ function App() {
       <button class="big" id="next" disabled=${step === moments.length && !onward} onClick=${next}>Next →</button>
       <${Track} told=${(twin ?? answer).told} step=${step} ballots=${picture.ballots} go=${go} />
       <span class="where">${isJudged ? "step" : "moment"} ${step} of ${moments.length}</span>
-      <button class="small" id="again" onClick=${() => show(scene, undefined, undefined)}>Start over</button>
+      <button class="small" id="again" onClick=${() => inTurn(() => show(scene))}>Start over</button>
       ${state !== "open" && html`<button class=${`big news ${state}`} onClick=${() => document.querySelector(".task").scrollIntoView()}>${STATES[state]} ↑</button>`}
     </footer>`;
 }

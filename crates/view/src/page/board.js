@@ -6,6 +6,9 @@ import { caption, colours, Lanes, layout } from "./draw.js";
 /** Text with `**bold**` parts, and with code between backticks. */
 export const rich = text => text.split("`").map((piece, k) => (k % 2 ? html`<code>${piece}</code>` : piece.split("**").map((part, i) => (i % 2 ? html`<b>${part}</b>` : part))));
 
+/** An error. It stays in sight, however far the page is scrolled. */
+export const Trouble = ({ text }) => text && html`<p class="trouble" role="alert">${rich(text.trim())}</p>`;
+
 /** A box for an element, and that element's width. */
 export function useWidth() {
   const box = useRef(null), [width, setWidth] = useState(0);
@@ -25,7 +28,7 @@ export function useWidth() {
 export function Board({ picture, hot, pulses, act, aside, height }) {
   const [box, width] = useWidth(), isWide = width >= 1100, hasDoors = width >= 760;
   const heads = hasDoors ? 224 : 74, side = isWide ? 264 : 0, waiting = picture.letters.filter(letter => letter.end === null);
-  const place = layout(picture.lanes, hasDoors || !act ? height : 0, 33, hasDoors ? waiting : []), keyed = useRef(false);
+  const place = layout(picture.lanes, hasDoors || !act ? height : 0, hasDoors ? 29 : 33, hasDoors ? waiting : []), keyed = useRef(false);
   // A message that has arrived takes the focus with it: give it to the next one.
   useEffect(() => {
     if (keyed.current && document.activeElement === document.body) (box.current.querySelector("[data-move]") ?? document.querySelector("#next"))?.focus({ preventScroll: true });

@@ -176,7 +176,7 @@ function Chip({ letter, x, y, length, colour, pulses, act }) {
     if (move) act?.(move + what);
   };
   const key = event => {
-    const what = { Enter: "", " ": "", Delete: "x", Backspace: "x", x: "x", 2: "*" }[event.key];
+    const what = { Enter: "", " ": "", Delete: "x", Backspace: "x", x: "x", X: "x", 2: "*" }[event.key];
     if (what === undefined) return;
     event.preventDefault();
     does(what, event);

@@ -1,6 +1,6 @@
 // The words of a lesson, two runs side by side, and lessons on paper.
 // @ts-check
-import { html } from "./dom.js";
+import { html, useEffect, useRef } from "./dom.js";
 import { visit } from "./address.js";
 import { Board, Legend, rich } from "./board.js";
 
@@ -9,7 +9,7 @@ export const word = name => encodeURIComponent(name).replaceAll("~", "%7E").repl
 
 export const STATES = { met: "Done", open: "Your turn", wrong: "Not yet", missed: "A dead end: go back" };
 
-export function Lesson({ lessons, scene, verdict: { state, reason } }) {
+export function Lesson({ lessons, scene, verdict: { state, reason }, hint }) {
   const at = lessons.findIndex(lesson => lesson.name === scene.name), lesson = lessons[at], part = lesson.parts[scene.part];
   const more = scene.part + 1 < lesson.parts.length, next = lessons[at + 1], solved = state === "met";
   const on = more ? `#learn/${word(lesson.name)}/${scene.part + 1}` : next && `#learn/${word(next.name)}`;
@@ -22,7 +22,8 @@ export function Lesson({ lessons, scene, verdict: { state, reason } }) {
       <p>${rich(part.story)}</p><${Paper} part=${part} /></div>
     <div class=${`task ${solved ? "won" : state}`} aria-live="polite"><small>${STATES[state]}</small>
       <span>${rich(solved ? part.done : part.task)}${solved && on && html` <a href=${on}>${more ? "Go on" : `Next: ${next.title}`} →</a>`}</span>
-      ${state !== "open" && reason && html`<p class="reason">${reason}</p>`}</div>
+      ${state !== "open" && reason && html`<p class="reason">${reason}</p>`}
+      ${hint && html`<p class="reason hint">${rich(hint)}</p>`}</div>
   </section>`;
 }
 
@@ -45,12 +46,25 @@ export const Twins = ({ answer }) => html`<div class="twins">${[answer, answer.t
   return html`<div><h2>${i ? "With a mistake" : "Paxos"}: ${title}</h2><${Now} moment=${moment} /><${Board} picture=${shown} hot=${moment?.who} height=${270} /></div>`;
 })}</div>`;
 
+/** The pixels that a sheet may be high. They fit on A4 and on US Letter. */
+const SHEET = 950;
+
+/** One printed page. If it has too much on it, it is scaled down. */
+function Sheet({ children }) {
+  const box = useRef(null);
+  useEffect(() => {
+    box.current.style.zoom = 1;
+    box.current.style.zoom = Math.min(1, SHEET / box.current.offsetHeight);
+  }, [children]);
+  return html`<article ref=${box}>${children}</article>`;
+}
+
 /** Lessons as sheets: a page for each part, and the answers on the last. */
 export const Sheets = ({ sheets }) => html`<main class="sheets">
   <p class="extras"><button class="big" onClick=${() => print()}>Print</button><a href="#print">All lessons</a></p>
-  ${sheets.map(({ title, part, answer }) => html`<article><h1>${title}</h1><p>${rich(part.story)}</p><${Paper} part=${part} />
+  ${sheets.map(({ title, part, answer }) => html`<${Sheet} children=${html`<h1>${title}</h1><p>${rich(part.story)}</p><${Paper} part=${part} />
     ${answer.twin ? html`<${Twins} answer=${answer} />` : html`<${Board} picture=${answer.picture} height=${0} /><${Legend} />
       <ol>${answer.told.slice(0, answer.step).map(moment => html`<li>${moment.what}</li>`)}</ol>`}
-    <div class="task"><small>Your turn</small>${rich(part.task)}</div><${More} part=${part} /></article>`)}
-  <article><h1>What to take from it</h1>${sheets.map(({ title, part }) => html`<p><b>${title}.</b> ${rich(part.done)}</p>`)}</article>
+    <div class="task"><small>Your turn</small>${rich(part.worksheet ?? part.task)}</div><${More} part=${part} />`} />`)}
+  <${Sheet} children=${html`<h1>What to take from it</h1>${sheets.map(({ title, part }) => html`<p><b>${title}.</b> ${rich(part.done)}</p>`)}`} />
 </main>`;

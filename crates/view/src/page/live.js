@@ -3,7 +3,7 @@
 // @ts-check
 import { html, useEffect, useRef, useState } from "./dom.js";
 import { caption, cross, layout } from "./draw.js";
-import { POWER, useWidth } from "./board.js";
+import { POWER, rich, Trouble, useWidth } from "./board.js";
 import { token } from "./engine.js";
 
 const GROUPS = { proposer: "proposers", acceptor: "acceptors", learner: "learners" };
@@ -34,7 +34,7 @@ export function Live({ height, record }) {
   const { verdict, leader, work } = scene;
   return html`<main>
     <section class="lesson wide">
-      <div><h1 class=${verdict.mood}>${gone ? "synod-view has ended." : verdict.sentence}</h1><p>${gone ? "This is the last known state." : verdict.reason}
+      <div><h1 class=${verdict.mood}>${gone ? "synod-view has ended." : rich(verdict.sentence)}</h1><p>${gone ? "This is the last known state." : rich(verdict.reason)}
         ${scene.owned && html`<label class="switch"><input type="checkbox" checked=${scene.allowed_s > 0} onChange=${event => act({ allow: event.target.checked })} />
           ${scene.allowed_s > 0 ? `Kill and restart: for ${Math.ceil(scene.allowed_s / 60)} min` : "Read-only. Switch on to kill processes."}</label>`}</p></div>
       <div class="figures">
@@ -45,7 +45,7 @@ export function Live({ height, record }) {
         <span><b>${leader ? leader.id : "nobody"}</b>${leader ? `leads, at ${leader.ballot}` : "leads"}</span>
       </div>
     </section>
-    ${trouble && html`<p class="trouble">${trouble}</p>`}
+    <${Trouble} text=${trouble} />
     <${Sides} partition=${currentPartition(scene)} />
     <${Resources} ...${scene.resources} />
     <${Board} scene=${scene} height=${height - 470} act=${scene.allowed_s > 0 ? act : null} />
@@ -155,13 +155,13 @@ function Board({ scene, height, act }) {
 }
 
 function words(lane) {
-  const text = lane.since_ms === null ? lane.words : `${lane.words} since ${clock(lane.since_ms)}`;
+  const text = rich(lane.since_ms === null ? lane.words : `${lane.words} since ${clock(lane.since_ms)}`);
   return lane.notable ? html`<b>${text}</b>` : text;
 }
 
 function Head({ lane, at, act }) {
   const down = lane.up === false;
-  return html`<div class=${lane.notable ? "head hot" : "head"} style=${`top:${at - 21}px`} title=${lane.why.join(" ")}>
+  return html`<div class=${lane.notable ? "head hot" : "head"} style=${`top:${at - 21}px`} title=${lane.why.join(" ").replaceAll("`", "")}>
     <span class="id">${lane.id}</span><span class="says">${words(lane)}</span>
     ${act && html`<span class="tools"><button aria-label=${`${down ? "Start" : "Kill"} ${lane.id}`} title=${`${down ? "Start" : "Kill"} ${lane.id}`}
       onClick=${() => act({ [down ? "start" : "kill"]: lane.id })}>${POWER}</button></span>`}
@@ -229,7 +229,7 @@ function Minutes({ scene, place, width, of, tint }) {
 
 const Happened = ({ scene }) => html`<h2>What happened</h2>
   ${scene.happened.length === 0 && html`<p>No events so far.</p>`}
-  ${scene.happened.slice(0, 12).map(({ ago_ms, sentence }) => html`<p><time>${clock(ago_ms)}</time> ${sentence}</p>`)}`;
+  ${scene.happened.slice(0, 12).map(({ ago_ms, sentence }) => html`<p><time>${clock(ago_ms)}</time> ${rich(sentence)}</p>`)}`;
 
 /** The scene has up to 40 columns of slots. A cell shows three, so that square cells fit. */
 const PER_CELL = 3, CELLS = 14;
