@@ -8,7 +8,7 @@ use super::dashboard::{Activity, ClusterEvent, Gap};
 use super::description::duration;
 use super::samples::{Period, Samples};
 use crate::status::hosts::server_of;
-use crate::status::join_names;
+use crate::status::{Assessment, join_names};
 use synod_protocol::NodeId;
 
 /// The maximum number of events. It is large enough that a flapping process doesn't quickly push
@@ -93,6 +93,26 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
             ClusterEvent { ago_ms: now.saturating_sub(at), sentence }
         });
     happened.collect()
+}
+
+impl Samples {
+    /// Adds the current state of the network to the history of partitions.
+    pub(super) fn track_partitions(&mut self, now: u64) {
+        if let Some(facts) = self.facts() {
+            let disruptions = disruptions(self);
+            self.partitions.observe(now, &Assessment::of(&facts), &disruptions);
+        }
+    }
+}
+
+/// The times at which a running proposer changed its role, or a stall began.
+pub(super) fn disruptions(samples: &Samples) -> Vec<u64> {
+    let proposers = samples.processes.iter().filter(|(node, _)| matches!(node, NodeId::Proposer(_)));
+    let changes =
+        proposers.flat_map(|(_, process)| process.periods.iter().zip(process.periods.iter().skip(1)));
+    let changes =
+        changes.filter(|(before, after)| before.doing != Activity::Down && after.doing != Activity::Down);
+    changes.map(|(_, after)| after.since).chain(stalled(samples).iter().map(|stall| stall.since)).collect()
 }
 
 /// Whether a proposer's time as the leader, `leading`, is known to have begun with an election. A

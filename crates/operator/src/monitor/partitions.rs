@@ -1,7 +1,9 @@
 //! The dashboard's history of the network partitions that the [`Assessment`] has found.
 //!
 //! Members notice a broken or repaired link at different times. So a new state of the network (a
-//! *finding*) is recorded only once it has been stable for a while.
+//! *finding*) is recorded only once it has been stable for a while. They also notice it only
+//! after seconds, by when it may have caused an election or a stall. So a partition is dated back
+//! to the first such disruption.
 //!
 //! The assessment also stops finding a partition when one side no longer answers the monitor. That
 //! doesn't prove that the partition has healed, so this case has its own state, `OneSideLeft`.
@@ -15,6 +17,9 @@ use crate::status::Assessment;
 
 /// How long a finding must stay the same before it is recorded.
 const SETTLE_MS: u64 = 1_500;
+/// How long it may take until all members report a broken link: they wait two seconds for a ping,
+/// and are polled afterwards.
+const DETECTION_MS: u64 = 4_000;
 
 /// The names of the members on each side, beginning with the side that has the most acceptors.
 type Sides = Vec<Vec<String>>;
@@ -38,10 +43,13 @@ enum Network {
     OneSideLeft,
 }
 
-/// A state of the network, and the time at which it was first seen.
+/// A state of the network.
 #[derive(Clone, Debug, Default)]
 struct Finding {
+    /// When it began, as far as that is known.
     since: u64,
+    /// When it was first seen.
+    seen: u64,
     network: Network,
 }
 
@@ -53,15 +61,24 @@ pub(super) struct Partitions {
 }
 
 impl Partitions {
-    pub(super) fn observe(&mut self, now: u64, assessment: &Assessment) {
+    /// `disruptions` are the times at which leadership changed or a stall began.
+    pub(super) fn observe(&mut self, now: u64, assessment: &Assessment, disruptions: &[u64]) {
         if assessment.active.is_empty() {
             return;
         }
         let network = self.classify(assessment);
         if network != self.latest.network {
-            self.latest = Finding { since: now, network };
+            let earliest =
+                now.saturating_sub(DETECTION_MS).max(self.history.last().map_or(0, |last| last.seen));
+            let since = match network {
+                Network::Split(_) => {
+                    disruptions.iter().copied().filter(|at| *at > earliest).fold(now, u64::min)
+                }
+                Network::Whole | Network::OneSideLeft => now,
+            };
+            self.latest = Finding { since, seen: now, network };
         }
-        if now < self.latest.since + SETTLE_MS {
+        if now < self.latest.seen + SETTLE_MS {
             return;
         }
 

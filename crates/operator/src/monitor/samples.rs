@@ -14,7 +14,7 @@ use synod_protocol::{Ballot, Cluster, HealthReport, NodeId, Slot};
 
 use super::dashboard::{Activity, WINDOW_MS};
 use super::partitions::Partitions;
-use crate::status::{Assessment, Background, CAUGHT_UP_SLOTS, Facts, duplicate_note};
+use crate::status::{Background, CAUGHT_UP_SLOTS, Facts, duplicate_note};
 
 /// The window over which latencies and the catch-up rate are measured, in milliseconds.
 const RATE_WINDOW_MS: u64 = 10_000;
@@ -161,12 +161,6 @@ impl Samples {
             facts.add_identities(full);
         }
         Some(facts)
-    }
-
-    pub(super) fn track_partitions(&mut self, now: u64) {
-        if let Some(facts) = self.facts() {
-            self.partitions.observe(now, &Assessment::of(&facts));
-        }
     }
 
     /// Records the result of polling `node` at time `at`.

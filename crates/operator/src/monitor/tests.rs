@@ -361,9 +361,32 @@ fn a_partition_is_logged_once_it_has_settled_and_silence_does_not_heal_it() {
         let began = now;
         for _ in 0..seconds {
             now += 1_000;
-            partitions.observe(now, &assessment);
+            partitions.observe(now, &assessment, &[]);
         }
         let new = partitions.events(now).filter(|(at, _)| *at > began).map(|(_, text)| text);
         assert_eq!(Vec::from_iter(new), Vec::from_iter(event));
+    }
+}
+
+#[test]
+fn a_partition_is_logged_before_the_election_that_it_caused() {
+    let sides = vec![vec!["a1".to_string()], vec!["p2".to_string()]];
+    let assessment =
+        crate::status::Assessment { active: [AcceptorId(1).into()].into(), sides, ..Default::default() };
+    for (rounds_until_noticed, is_cause) in [(1, true), (10, true), (40, false)] {
+        let mut fake = FakeCluster::new();
+        fake.rounds(20);
+        fake.leader = Some((1, 5));
+        fake.rounds(rounds_until_noticed);
+        for _ in 0..10 {
+            fake.rounds(1);
+            let disruptions = events::disruptions(&fake.samples);
+            fake.samples.partitions.observe(fake.now, &assessment, &disruptions);
+        }
+
+        let dashboard = fake.dashboard();
+        let newest_first = happened(&dashboard);
+        let place = |words| newest_first.iter().position(|(_, sentence)| sentence.contains(words)).unwrap();
+        assert_eq!(place("A partition began") > place("p1 was elected"), is_cause, "{newest_first:?}");
     }
 }
