@@ -19,6 +19,16 @@ pub(super) fn retry_read<T>(read: impl FnMut() -> Result<T, EngineError>) -> Res
     retry_transient(READ_RETRY_TIMEOUT, EngineError::meaning, read)
 }
 
+/// Whether a read returned too few bytes although the file has them all. Linux does that if the
+/// disk fails after the first page, and reports the error only to a read of the rest. `lsm-tree`
+/// makes no such read, and gives the sizes only in its message.
+fn is_short_read(error: &io::Error) -> bool {
+    let message = error.to_string();
+    let numbers = message.split(|it: char| !it.is_ascii_digit()).filter_map(|it| it.parse::<u64>().ok());
+    error.kind() == io::ErrorKind::UnexpectedEof
+        && matches!(Vec::from_iter(numbers)[..], [_, offset, wanted, length] if offset + wanted <= length)
+}
+
 /// Why a store on disk can't be opened or written.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
@@ -147,6 +157,7 @@ impl EngineError {
     pub(super) fn meaning(&self) -> ErrorClass {
         match self {
             EngineError::Io { what: "sync", source, .. } => ErrorClass::of_write(source),
+            EngineError::Tree(lsm_tree::Error::Io(error)) if is_short_read(error) => ErrorClass::Passing,
             EngineError::Tree(lsm_tree::Error::Io(error)) | EngineError::Io { source: error, .. } => {
                 // The manifest names every file, so none may be missing.
                 let is_corrupt = is_missing(error) || error.kind() == io::ErrorKind::InvalidData;
@@ -160,4 +171,17 @@ impl EngineError {
             EngineError::Halfway(_) => ErrorClass::Restart,
         }
     }
+}
+
+#[test]
+fn a_short_read_is_retried_unless_the_file_is_truncated() {
+    let file = std::fs::File::open(std::env::current_exe().unwrap()).unwrap();
+    let length = file.metadata().unwrap().len();
+    let truncated = lsm_tree::file::read_exact(&file, length - 10, 11).unwrap_err();
+
+    // The same error for a file that is one byte longer.
+    let message = truncated.to_string().replace(&length.to_string(), &(length + 1).to_string());
+    let short = io::Error::new(truncated.kind(), message);
+    let classes = [truncated, short].map(|error| EngineError::Tree(error.into()).meaning());
+    assert_eq!(classes, [ErrorClass::Damaged, ErrorClass::Passing]);
 }
