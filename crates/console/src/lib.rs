@@ -12,6 +12,7 @@ pub mod duration;
 mod error_text;
 #[cfg(unix)]
 pub mod file_limit;
+pub mod flags;
 pub mod host_check;
 mod line_queue;
 pub mod local_cluster;

@@ -119,6 +119,6 @@ pub fn fit_allocator() {
 /// Returns the value of `SYNOD_MEMORY_BYTES` as an override of the setting `memory_bytes`. This is
 /// for programs, such as the gateway, that don't read all tuning settings from the environment.
 pub fn environment_override() -> Option<Override> {
-    let value = std::env::var_os(VARIABLE)?.to_string_lossy().into_owned();
+    let value = std::env::var_os(VARIABLE).filter(|value| !value.is_empty())?.to_string_lossy().into_owned();
     Some(Override { source_name: VARIABLE.into(), key: Settings::MEMORY_KEY.into(), value })
 }

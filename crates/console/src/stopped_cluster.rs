@@ -163,7 +163,7 @@ fn has_listener(address: &str) -> bool {
 
 fn start_command(data: &Path) -> String {
     // With this variable, or in a clone, the short commands would start another cluster.
-    let has_variable = std::env::var_os("SYNOD_CLUSTER").is_some();
+    let has_variable = std::env::var_os("SYNOD_CLUSTER").is_some_and(|file| !file.is_empty());
     let is_in_clone = surrounding_clone().is_some();
 
     if is_same(server_directory(), data) {

@@ -25,7 +25,7 @@ pub struct Arguments {
     /// The cluster, and how to connect to it.
     #[command(flatten)]
     pub cluster: ClusterFlags,
-    /// Id of this process in the cluster file, such as 1 for a1, p1 or l1
+    /// Id of this process in the cluster file, such as 1, or its name, such as a1, p1 or l1
     #[arg(long, env = "SYNOD_ID", value_name = "N")]
     pub id: Option<u16>,
     /// Run as an observer with this id: a learner that the cluster file need not have.

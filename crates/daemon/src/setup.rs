@@ -10,6 +10,7 @@ use clap::Parser;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use synod_console::cluster::INSECURE;
+use synod_console::flags;
 use synod_journal::Directory;
 use synod_journal::io_errors::{ClassifiedError, ErrorClass};
 use synod_link::Affiliation;
@@ -82,7 +83,8 @@ pub fn main<C: Parser>(
     // One environment may serve all processes of a host, also its clients.
     let of_others = ["SYNOD_DATA_DIR", "SYNOD_ENDPOINTS"].map(String::from);
     let known: BTreeSet<String> = known.map(Into::into).chain(of_others).collect();
-    let matches = command.get_matches();
+    let command = command.mut_arg("id", |id| id.value_parser(flags::id(&kind.name()[..1])));
+    let matches = flags::without_empty_variables(command).get_matches();
     let parsed = C::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let code = match start(kind, &arguments(&parsed), &known, |setup| body(&parsed, setup)) {
         Ok(()) => ExitCode::SUCCESS,

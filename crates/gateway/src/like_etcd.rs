@@ -159,7 +159,8 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
     log::detach();
     run_program(name, async {
         let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();
-        let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
+        let variables = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+        let variables = variables.map(|(name, value)| (text(name), text(value))).collect();
         let mut config = MemberConfig::read(arguments, &variables).context("can't start")?;
         config.member.begin_logging(&variables)?;
         if config.member.flags.check_config.is_on() {

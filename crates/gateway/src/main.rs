@@ -87,7 +87,7 @@ fn main() -> ExitCode {
     if let Some(arguments) = like_etcd::etcd_arguments(std::env::args()) {
         return like_etcd::main("synod-gateway", &arguments);
     }
-    let flags = Flags::parse();
+    let flags: Flags = synod_console::flags::parse();
     match flags.command {
         None => synod_daemon::begin_gateway_log(),
         // An import follows etcd for days, whether or not somebody reads its progress.

@@ -26,7 +26,7 @@ struct Flags {
     /// Run as an observer: an extra learner for reads, which no quorum counts. N is an id that no
     /// learner and no other observer has. Also give --listen, unless the cluster file lists the
     /// observer under [[observers]]
-    #[arg(long, env = "SYNOD_OBSERVER", value_name = "N", conflicts_with = "id")]
+    #[arg(long, env = "SYNOD_OBSERVER", value_name = "N", conflicts_with = "id", value_parser = synod_console::flags::id("l"))]
     observer: Option<u16>,
     /// Directory for this learner's state; created if missing. Each learner needs its own
     #[arg(long, env = "SYNOD_DATA_DIR", value_name = "DIR")]

@@ -78,6 +78,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
 use synod_protocol::cluster::{Cluster, Protection};
 use synod_protocol::ids::{ClientId, NodeId};
+use synod_protocol::input::read_file;
 
 pub use advertised::{AdvertisedHosts, MissingHosts, advertised_host_warning, gateway_usage_defect};
 pub(crate) use errors::{Mismatch, describe, to_io_error};
@@ -389,7 +390,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
 
     let chain = certificates(file)?;
     let key = PrivateKeyDer::from_pem_slice(
-        &fs::read(file).map_err(|error| CredentialsError::unreadable(file, error))?,
+        &read_file(file).map_err(|error| CredentialsError::unreadable(file, error))?,
     )
     .map_err(|_| refuse(file, "the file contains a certificate, but no private key".into()))?;
     let mode = fs::metadata(file).map(|metadata| metadata.permissions().mode()).unwrap_or_default();
@@ -465,7 +466,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
 /// Reads the PEM certificates in a file. Fails if there are none.
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let refuse = |why: String| CredentialsError::new(path, why);
-    let text = fs::read(path).map_err(|error| CredentialsError::unreadable(path, error))?;
+    let text = read_file(path).map_err(|error| CredentialsError::unreadable(path, error))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let all = all.map_err(|error| refuse(error.to_string()))?;
     if all.is_empty() { Err(refuse("the file contains no certificate".into())) } else { Ok(all) }

@@ -34,6 +34,7 @@ mod handover;
 mod health;
 mod identity;
 pub mod ids;
+pub mod input;
 mod keys;
 mod limits;
 mod lineage;

@@ -95,7 +95,7 @@ fn main() -> ExitCode {
         return like_etcd::main(PROGRAM, &arguments);
     }
 
-    let mut flags = Flags::parse();
+    let mut flags: Flags = synod_console::flags::parse();
     log::detach();
     run_program(PROGRAM, async {
         synod_daemon::begin_server(&flags.log, flags.log_format)?;

@@ -1,6 +1,6 @@
 //! `synod user` and `synod role`, which manage users, roles and permissions.
 
-use std::io::{IsTerminal, stdin};
+use std::io::{BufRead, IsTerminal, Read, stdin};
 
 use anyhow::{Context, bail, ensure};
 use clap::{Subcommand, ValueEnum};
@@ -385,6 +385,9 @@ async fn set_password(
     Ok(())
 }
 
+/// The size limit of the line from which a password is read.
+const MAX_PASSWORD_BYTES: u64 = 64 << 10;
+
 /// Reads a new password. On a terminal, it prompts twice without echo. Otherwise, it reads the
 /// first line of standard input.
 fn ask_password(invocation: &Invocation, user: &str) -> anyhow::Result<String> {
@@ -396,7 +399,12 @@ fn ask_password(invocation: &Invocation, user: &str) -> anyhow::Result<String> {
     } else {
         invocation.input()?;
         let mut line = String::new();
-        stdin().read_line(&mut line).context("cannot read the password; nothing was done")?;
+        let read = stdin().lock().take(MAX_PASSWORD_BYTES + 1).read_line(&mut line);
+        ensure!(
+            read.context("cannot read the password; nothing was done")? as u64 <= MAX_PASSWORD_BYTES,
+            "the first line of standard input exceeds {MAX_PASSWORD_BYTES} bytes; nothing was done\n\
+             hint: that line must contain only the password"
+        );
         line.trim_end_matches(['\r', '\n']).to_string()
     };
     ensure!(!typed.is_empty(), "a password can't be empty; nothing was done");

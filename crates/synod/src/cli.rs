@@ -16,6 +16,7 @@ use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand}
 use rustix::fs::{FileType, fstat};
 use synod_client::{ConnectError, Endpoints};
 use synod_console::cluster::{ClusterFileError, ClusterFlags};
+use synod_console::flags::without_empty_variables;
 use synod_console::stopped_cluster::Stopped;
 use synod_console::{ClusterSource, duration, eprintln, fail};
 use synod_protocol::cluster::{Override, Protection};
@@ -73,7 +74,8 @@ impl Arguments {
         let group_global_flag = |flag: clap::Arg| {
             if flag.is_global_set() { flag.help_heading("Options of all commands") } else { flag }
         };
-        let commands = aliases::below(Arguments::command().mut_args(group_global_flag));
+        let commands =
+            aliases::below(without_empty_variables(Arguments::command()).mut_args(group_global_flag));
         examples::below(examples::with(commands, "synod"), "")
     }
 
@@ -458,7 +460,7 @@ fn prepare(
 fn overrides() -> Vec<Override> {
     let found = Tuning::KEYS.iter().filter_map(|(key, _, _)| {
         let source_name = format!("SYNOD_{}", key.to_uppercase());
-        let value = std::env::var(&source_name).ok()?;
+        let value = std::env::var(&source_name).ok().filter(|value| !value.is_empty())?;
         Some(Override { source_name, key: (*key).to_string(), value })
     });
     found.collect()

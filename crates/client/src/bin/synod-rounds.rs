@@ -29,7 +29,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
 
 async fn run() -> Result<(), Box<dyn Error + Send + Sync>> {
     let file = std::env::args().nth(1).ok_or("missing argument: the path of the cluster file")?;
-    let cluster = Cluster::parse(&std::fs::read_to_string(file)?, &[])?;
+    let cluster = Cluster::parse(&Cluster::read_text(file.as_ref())?, &[])?;
     let client = Client::connect(cluster, Options { deadline: Duration::from_secs(60) });
     let keys: Vec<Bytes> = (0..KEYS).map(|n| format!("key-{:012}", n * STRIDE % KEYS).into()).collect();
     let mut keys = (0..).map(|n: usize| keys[n % KEYS].clone());

@@ -162,7 +162,9 @@ pub(super) fn tokens(flags: &Flags) -> TokenConfig {
         return TokenConfig::default();
     };
 
-    let read = |path| std::fs::read(path).map_err(|error| format!("{path} can't be read: {error}"));
+    let read = |path| {
+        synod_protocol::input::read_file(path).map_err(|error| format!("{path} can't be read: {error}"))
+    };
     let why = match key_file.as_ref().map(read).transpose() {
         Ok(Some(secret)) if !secret.trim_ascii().is_empty() => {
             let lasting_key = Some(lasting_key(secret.trim_ascii()));

@@ -44,8 +44,9 @@ enum Command {
 
 /// Runs the command; the first argument is the program, the second is [`SUBCOMMAND`].
 pub(crate) fn main(arguments: impl Iterator<Item = std::ffi::OsString>) -> ExitCode {
-    let flags =
-        Flags::parse_from(arguments.enumerate().filter(|(index, _)| *index != 1).map(|(_, text)| text));
+    let flags = synod_console::flags::parse_from::<Flags>(
+        arguments.enumerate().filter(|(index, _)| *index != 1).map(|(_, text)| text),
+    );
     let Command::Verify { directory, cluster } = flags.command;
     match inspect(&directory, cluster.as_deref()) {
         Ok(Inspection::Memory(verified)) => report(&directory, &verified),
@@ -67,8 +68,7 @@ fn inspect(directory: &Path, cluster: Option<&Path>) -> Result<Inspection, Strin
     let limits = match cluster {
         None => Limits::default(),
         Some(file) => {
-            let text =
-                std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
+            let text = Cluster::read_text(file).map_err(|error| format!("{}: {error}", file.display()))?;
             Cluster::parse(&text, &[]).map_err(|error| format!("{}: {error}", file.display()))?.limits
         }
     };

@@ -403,7 +403,8 @@ fn identity(
     provider: &CryptoProvider,
 ) -> Result<Arc<SingleCertAndKey>, CredentialsError> {
     let chain = certificates(certificate)?;
-    let text = fs::read(key).map_err(|error| CredentialsError::unreadable(key, error))?;
+    let text =
+        synod_protocol::input::read_file(key).map_err(|error| CredentialsError::unreadable(key, error))?;
     let secret = PrivateKeyDer::from_pem_slice(&text)
         .map_err(|_| CredentialsError::new(key, "the file contains no private key".into()))?;
 

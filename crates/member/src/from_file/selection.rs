@@ -16,7 +16,7 @@ const NONE: &str = "none";
 pub struct Selection {
     /// Run the acceptor, proposer and learner that have this ID in the cluster file [default: those
     /// whose addresses belong to this host]
-    #[arg(long, env = "SYNOD_ID", value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, env = "SYNOD_ID", value_name = "N", value_parser = synod_console::flags::id("apl"))]
     id: Option<u16>,
     /// Run these roles instead, such as a5,p2,l2
     #[arg(long, env = "SYNOD_ROLES", value_name = "NAMES", value_delimiter = ',', value_parser = parse_node)]

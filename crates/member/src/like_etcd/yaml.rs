@@ -6,13 +6,13 @@
 //! scalar is converted to a [number](Node::integer) only if its flag expects one.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io::Read;
 use std::rc::Rc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use serde_saphyr::granit_parser::{self, ErrorKind, Event, Parser, ScalarStyle, ScanError, Span, Tag};
+use synod_protocol::input::{MAX_FILE_MIB, read_at_most};
 
 use super::flag_types::{is_plain_false, is_true};
 
@@ -59,8 +59,7 @@ pub(super) struct Document {
 /// Reads a text file. As in etcd, it may be UTF-8, or UTF-16 with a byte order mark.
 pub(super) fn read_text(path: &str) -> Result<String> {
     let file = std::fs::File::open(path)?;
-    let mut bytes = Vec::new();
-    DecodeReaderBytesBuilder::new().utf8_passthru(true).build(file).read_to_end(&mut bytes)?;
+    let bytes = read_at_most(DecodeReaderBytesBuilder::new().utf8_passthru(true).build(file), MAX_FILE_MIB)?;
 
     String::from_utf8(bytes).map_err(|error| {
         let line = error.as_bytes()[..error.utf8_error().valid_up_to()].split(|byte| *byte == b'\n').count();

@@ -53,7 +53,7 @@ impl Cluster {
 
     /// Reads the text of a cluster file. The error for invalid UTF-8 names the line.
     pub fn read_text(path: &Path) -> io::Result<String> {
-        String::from_utf8(std::fs::read(path)?).map_err(|error| {
+        String::from_utf8(crate::input::read_file(path)?).map_err(|error| {
             let (bytes, at) = (error.as_bytes(), error.utf8_error().valid_up_to());
             let before = bytes[..at].iter().filter(|byte| **byte == b'\n').count();
             let text = String::from_utf8_lossy(bytes);

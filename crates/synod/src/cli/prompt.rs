@@ -19,6 +19,7 @@ use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
+use synod_console::flags::without_empty_variables;
 use synod_console::{Shutdown, eprintln};
 use synod_operator::text;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -119,7 +120,7 @@ pub(super) async fn run(invocation: &mut Invocation) -> anyhow::Result<Exit> {
 }
 
 fn commands() -> clap::Command {
-    examples::below(aliases::below(Line::command()), "")
+    examples::below(aliases::below(without_empty_variables(Line::command())), "")
 }
 
 fn is_quit(line: &str) -> bool {

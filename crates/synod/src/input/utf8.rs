@@ -7,6 +7,10 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use crate::exit::Usage;
 
+/// The size limit of a transaction's text, and of one line of a script. The largest value has
+/// 4 MiB, and an escape takes four characters per byte.
+pub(crate) const MAX_TEXT_MIB: u64 = 20;
+
 /// Converts UTF-16 with a byte order mark to UTF-8, because Windows PowerShell saves a command's
 /// output in that encoding. Any other input passes through unchanged.
 pub(crate) fn reader(input: impl Read) -> impl Read {
@@ -31,21 +35,28 @@ pub(crate) fn decode(bytes: &[u8], first: usize) -> Result<&str, Usage> {
 /// Splits text into lines at LF, CRLF and CR. A byte order mark is stripped from every line,
 /// because concatenated files may have several.
 ///
-/// A CR inside quotes is part of the quoted word, and doesn't end the line. For each CR,
-/// `is_in_quotes` is called with the line up to that CR, and must return whether a quote is still
-/// open.
-pub(crate) fn lines(text: &str, is_in_quotes: impl Fn(&str) -> bool) -> Vec<&str> {
+/// A CR inside quotes is part of the quoted word, and doesn't end the line.
+pub(crate) fn lines(text: &str, open_quote: fn(&str) -> Option<char>) -> Vec<&str> {
+    let lines = text.split('\n').map(|line| line.trim_start_matches('\u{feff}').trim_end_matches('\r'));
+    lines.flat_map(|line| split_unquoted(line, '\r', open_quote)).collect()
+}
+
+/// Splits text at each ASCII `separator` that is outside quotes. `open_quote` returns the quote
+/// that is still open at the end of a line. It sees each part of the text only once: a part that
+/// begins inside quotes is passed with the opening quote in front.
+pub(crate) fn split_unquoted(text: &str, separator: char, open_quote: fn(&str) -> Option<char>) -> Vec<&str> {
     let mut lines = Vec::new();
-    for line in text.split('\n').map(|line| line.trim_start_matches('\u{feff}').trim_end_matches('\r')) {
-        let mut start = 0;
-        for (end, _) in line.match_indices('\r') {
-            if !is_in_quotes(&line[start..end]) {
-                lines.push(&line[start..end]);
-                start = end + 1;
-            }
+    let mut open = None;
+    let (mut line_start, mut part_start) = (0, 0);
+    for (end, _) in text.match_indices(separator) {
+        open = open_quote(&(String::from_iter(open) + &text[part_start..end]));
+        part_start = end + 1;
+        if open.is_none() {
+            lines.push(&text[line_start..end]);
+            line_start = part_start;
         }
-        lines.push(&line[start..]);
     }
+    lines.push(&text[line_start..]);
     lines
 }
 
@@ -57,11 +68,12 @@ pub(crate) fn lines(text: &str, is_in_quotes: impl Fn(&str) -> bool) -> Vec<&str
 /// `typed` is the rest of the line, starting at the word's first character. `quotes` are the
 /// characters that the calling parser accepts as quotes.
 pub(crate) fn check_quotes(typed: &str, quotes: &[char]) -> Result<(), Usage> {
-    // An opening quote without a closing quote is ordinary text, as in `'tis`.
+    // An opening quote without a closing quote is ordinary text, as in `'tis`. The search ends at
+    // the next opening quote, whose word is checked separately.
     let is_enclosed = |opening: &[char], closing: &[char]| {
-        typed
-            .strip_prefix(opening)
-            .is_some_and(|rest| rest.split_whitespace().any(|it| it.ends_with(closing)))
+        let mut words = typed.strip_prefix(opening).into_iter().flat_map(str::split_whitespace);
+        let last = words.find(|word| word.ends_with(closing) || word.starts_with(opening));
+        last.is_some_and(|word| word.ends_with(closing))
     };
 
     if is_enclosed(&['\u{201c}', '\u{201e}', '\u{2018}'], &['\u{201d}', '\u{201c}', '\u{2019}', '"']) {
@@ -98,4 +110,13 @@ fn only_quotes_that_would_be_misread_are_refused() {
         assert_eq!(is_refused(typed), [true, true], "{typed}");
     }
     assert_eq!(["{'a':1}", "'a b'"].map(is_refused), [[true, false], [false, true]]);
+}
+
+#[test]
+fn each_part_of_a_quoted_value_is_examined_once() {
+    let open_quote = |part: &str| {
+        assert!(part.len() <= 3, "{part:?} was examined before");
+        (part.matches('"').count() % 2 == 1).then_some('"')
+    };
+    assert_eq!(lines("a\"\rb\rc\rd\"\re\r\nf", open_quote), ["a\"\rb\rc\rd\"", "e", "f"]);
 }

@@ -1,6 +1,6 @@
 //! `synod txn`: parses a transaction from lines of text, and runs it.
 
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use synod_client::{Committed, KeyRange};
 use synod_console::eprintln;
 use synod_operator::text;
 use synod_protocol::Revision;
+use synod_protocol::input::read_at_most;
 
 use crate::exit::{Exit, Usage};
 use crate::input::{key_range, utf8};
@@ -127,19 +128,14 @@ fn read_lines(invocation: &Invocation) -> anyhow::Result<Vec<u8>> {
     if stdin.is_terminal() {
         eprintln!("reading lines such as `if absent KEY`, `then put KEY VALUE`; end them with Ctrl-D");
     }
-    let mut lines = Vec::new();
-    utf8::reader(stdin.lock())
-        .read_to_end(&mut lines)
-        .context("cannot read standard input; nothing was done")?;
-    Ok(lines)
+    read_at_most(utf8::reader(stdin.lock()), utf8::MAX_TEXT_MIB)
+        .context("nothing was done, because the transaction can't be read from standard input")
 }
 
 /// The transaction that the lines describe.
 fn parse(lines: &str) -> anyhow::Result<Txn> {
     let mut txn = Txn::new();
-    let is_in_quotes =
-        |line: &str| text::raw_words(line).is_err() && add_commented(&mut Txn::new(), line).is_err();
-    for (number, line) in utf8::lines(lines, is_in_quotes).into_iter().enumerate() {
+    for (number, line) in utf8::lines(lines, open_quote).into_iter().enumerate() {
         add_commented(&mut txn, line).with_context(|| {
             format!(
                 "cannot parse line {} ({}), so nothing was done (see `synod txn --help`)",
@@ -160,14 +156,39 @@ fn parse(lines: &str) -> anyhow::Result<Txn> {
 /// Adds a line. A word that begins with # is a key or value where the line needs one, as in `then
 /// put colour #fff`. Elsewhere it begins a comment.
 fn add_commented(txn: &mut Txn, line: &str) -> anyhow::Result<()> {
-    let parts = line.match_indices('#').map(|(at, _)| &line[..at]);
-    let mut parts = parts.filter(|part| part.is_empty() || part.ends_with(char::is_whitespace));
+    let mut parts = before_comments(line);
     add(txn, line).or_else(|error| if parts.any(|part| add(txn, part).is_ok()) { Ok(()) } else { Err(error) })
+}
+
+/// The beginnings of a line that a comment may follow.
+fn before_comments(line: &str) -> impl Iterator<Item = &str> {
+    word_starts(line).filter(|at| line[*at..].starts_with('#')).map(|at| &line[..at])
+}
+
+/// The quote that is still open at the end of a line. A quote in a comment doesn't count.
+fn open_quote(line: &str) -> Option<char> {
+    // A line that begins with a quote is the rest of a quoted word.
+    let is_complete = |part: &str| part.starts_with('"') || add(&mut Txn::new(), part).is_ok();
+    (text::raw_words(line).is_err() && !before_comments(line).any(is_complete)).then_some('"')
+}
+
+/// The offsets of a line's first words: the five of the longest valid line, and one more.
+fn word_starts(line: &str) -> impl Iterator<Item = usize> {
+    let (mut is_quoted, mut is_escaped, mut is_between) = (false, false, true);
+    let begins_word = move |(at, character): (usize, char)| {
+        let was_between = is_between;
+        is_quoted ^= character == '"' && !is_escaped;
+        is_between = character.is_ascii_whitespace() && !is_quoted && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        (was_between && !is_between).then_some(at)
+    };
+    line.char_indices().filter_map(begins_word).take(6)
 }
 
 fn add(txn: &mut Txn, line: &str) -> anyhow::Result<()> {
     let words = text::raw_words(line)?;
-    check_quotes(line)?;
+    // Refuse the quotes that a shell or a script would read otherwise.
+    word_starts(line).try_for_each(|at| utf8::check_quotes(&line[at..], &['"']))?;
     let Some((first, rest)) = words.split_first() else { return Ok(()) };
     match first.as_str() {
         "if" => {
@@ -177,20 +198,6 @@ fn add(txn: &mut Txn, line: &str) -> anyhow::Result<()> {
         "then" => txn.then.push(Step::Do(action(rest)?)),
         "else" => txn.otherwise.push(Step::Do(action(rest)?)),
         _ => bail!("a line must begin with `if`, `then` or `else`"),
-    }
-    Ok(())
-}
-
-/// Refuses the quotes that a shell or a script would read otherwise.
-fn check_quotes(line: &str) -> anyhow::Result<()> {
-    let (mut is_quoted, mut is_escaped, mut is_first) = (false, false, true);
-    for (at, character) in line.char_indices() {
-        if is_first {
-            utf8::check_quotes(&line[at..], &['"'])?;
-        }
-        is_quoted ^= character == '"' && !is_escaped;
-        is_first = character.is_ascii_whitespace() && !is_quoted && !is_escaped;
-        is_escaped = character == '\\' && !is_escaped;
     }
     Ok(())
 }
@@ -277,6 +284,16 @@ mod tests {
         let lines = ["# 5\"", "then put it's \"x\r 'y' \u{201c}\" # 'z'", r#"then put b "{\"c\":1}""#];
         for end in ["\n", "\r\n", "\r", "\n\u{feff}"] {
             assert_eq!(parse(&lines.join(end)).unwrap(), puts, "{end:?}");
+        }
+    }
+
+    /// In quadratic time, this would take hours.
+    #[test]
+    fn long_quoted_values_are_parsed_in_linear_time() {
+        for part in ["x\r", " # ", "\r # "] {
+            let value = part.repeat(100_000);
+            let txn = parse(&format!("then put a \"{value}\" # 5\"\rthen get b")).unwrap();
+            assert!(txn == Txn::new().then(Action::put("a", value)).then(Action::Read(KeyRange::one("b"))));
         }
     }
 

@@ -3,15 +3,15 @@
 
 use std::io::{self, BufRead, BufReader};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use rustix::process::Signal;
 use synod_console::{Shutdown, eprintln};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, channel};
 
 use super::{commands, is_quit, parse, words};
-use crate::exit::{Exit, report_exit};
-use crate::input::utf8;
+use crate::exit::{Exit, Usage, report_exit};
+use crate::input::utf8::{self, MAX_TEXT_MIB};
 use crate::invocation::{Invocation, Source};
 
 /// Runs the lines of standard input. The exit code is that of the first line that fails.
@@ -30,7 +30,7 @@ pub(in crate::cli) async fn run(invocation: &mut Invocation, keep_going: bool) -
         let line = tokio::select! {
             biased;
             exit = &mut stopped => return Ok(exit),
-            line = input.recv() => line.transpose().context("cannot read standard input")?,
+            line = input.recv() => line.transpose().with_context(|| format!("cannot read line {number} of standard input"))?,
         };
         let Some(line) = line else { break };
         let parsed = match utf8::decode(&line, number).map(words::without_comment) {
@@ -78,13 +78,13 @@ pub(in crate::cli) async fn run(invocation: &mut Invocation, keep_going: bool) -
 }
 
 /// Reads the lines of standard input on a thread, because reading blocks.
-fn input() -> Receiver<io::Result<Vec<u8>>> {
+fn input() -> Receiver<anyhow::Result<Vec<u8>>> {
     let (sender, receiver) = channel(16);
     std::thread::spawn(move || {
-        let is_in_quotes = |line: &str| words::split(words::without_comment(line)).open.is_some();
-        BufReader::new(utf8::reader(io::stdin().lock())).split(b'\n').try_for_each(|line| {
+        let mut input = BufReader::new(utf8::reader(io::stdin().lock()));
+        std::iter::from_fn(|| read_line(&mut input).transpose()).try_for_each(|line| {
             match line.as_deref().map(str::from_utf8) {
-                Ok(Ok(text)) => utf8::lines(text, is_in_quotes)
+                Ok(Ok(text)) => utf8::lines(text, words::open_quote)
                     .into_iter()
                     .try_for_each(|line| sender.blocking_send(Ok(line.into()))),
                 Ok(Err(_)) | Err(_) => sender.blocking_send(line),
@@ -92,4 +92,29 @@ fn input() -> Receiver<io::Result<Vec<u8>>> {
         })
     });
     receiver
+}
+
+/// The next line without its line feed, or `None` at the end of the input.
+fn read_line(input: impl BufRead) -> anyhow::Result<Option<Vec<u8>>> {
+    let line = input.take((MAX_TEXT_MIB << 20) + 1).split(b'\n').next().transpose()?;
+    ensure!(
+        line.as_ref().is_none_or(|line| line.len() as u64 <= MAX_TEXT_MIB << 20),
+        Usage(format!(
+            "it exceeds the limit of {MAX_TEXT_MIB} MiB; this line and later ones were not run\n\
+             hint: a script has one command per line; to store a file, run `synod put KEY < FILE`"
+        ))
+    );
+    Ok(line)
+}
+
+#[test]
+fn a_line_is_read_up_to_the_limit_and_no_further() {
+    use std::io::Read;
+
+    let longest = io::repeat(b'y').take(MAX_TEXT_MIB << 20);
+    let mut input = BufReader::new(longest.chain(&b"\n\n"[..]).chain(io::repeat(b'y')));
+    for length in [MAX_TEXT_MIB << 20, 0] {
+        assert_eq!(read_line(&mut input).unwrap().unwrap().len() as u64, length);
+    }
+    assert!(read_line(&mut input).unwrap_err().is::<Usage>());
 }

@@ -1,6 +1,8 @@
 //! Splits a line into words as a shell does: spaces within quotes belong to the word. Backslashes
 //! outside double quotes are kept, because keys use them as escapes.
 
+use crate::input::utf8;
+
 /// The words of a complete or partial line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Words {
@@ -35,16 +37,12 @@ pub(super) fn split(line: &str) -> Words {
 
 /// Splits pasted text into lines. As in a shell, a line break within quotes belongs to the word.
 pub(super) fn lines(text: &str) -> Vec<&str> {
-    let mut lines = Vec::new();
-    let mut start = 0;
-    for (end, _) in text.match_indices('\n') {
-        if split(without_comment(&text[start..end])).open.is_none() {
-            lines.push(&text[start..end]);
-            start = end + 1;
-        }
-    }
-    lines.push(&text[start..]);
-    lines
+    utf8::split_unquoted(text, '\n', open_quote)
+}
+
+/// The quote that is still open at the end of a line. A quote in a comment doesn't count.
+pub(super) fn open_quote(line: &str) -> Option<char> {
+    split(without_comment(line)).open
 }
 
 /// Strips the comment from a line. After a command, a comment begins with a # that stands
