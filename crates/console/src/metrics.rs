@@ -123,8 +123,10 @@ impl MetricsPage {
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         let cpu = cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9;
         let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-        let resident = pages.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
-        let resident = resident * rustix::param::page_size() as u64;
+        let bytes = |column| {
+            let pages = pages.split(' ').nth(column).and_then(|pages| pages.parse::<u64>().ok());
+            (pages.unwrap_or(0) * rustix::param::page_size() as u64) as f64
+        };
         let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         let max_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
 
@@ -135,7 +137,8 @@ impl MetricsPage {
         .value(started);
         self.counter("process_cpu_seconds_total", "CPU time used by the process, in seconds").value(cpu);
         self.gauge("process_resident_memory_bytes", "Resident memory of the process, in bytes")
-            .value(resident as f64);
+            .value(bytes(1));
+        self.gauge("process_virtual_memory_bytes", "Virtual memory of the process, in bytes").value(bytes(0));
         self.gauge("process_open_fds", "Number of open file descriptors, including connections")
             .value(files as f64);
         self.gauge("process_max_fds", "Maximum number of open file descriptors").value(max_files as f64);

@@ -105,8 +105,11 @@ impl RequestReader {
         }
     }
 
-    /// Reads the messages of a client's stream.
-    pub(crate) fn streaming<Q: Message + Default + 'static>(mut self) -> Requests<Q> {
+    /// Reads the messages of a client's stream, and adds their number to `received`.
+    pub(crate) fn streaming<Q: Message + Default + 'static>(
+        mut self,
+        received: &'static AtomicU64,
+    ) -> Requests<Q> {
         // There may be many idle streams, so they keep only the header that `decode` needs.
         let encoding = std::mem::take(self.request.headers_mut()).remove("grpc-encoding");
         self.request
@@ -121,6 +124,7 @@ impl RequestReader {
             tokio::task::coop::consume_budget().await;
             Ok(Some((Box::pin(reader.decode(next)).await?, reader)))
         })
+        .inspect_ok(|_| _ = received.fetch_add(1, Relaxed))
         .boxed()
     }
 
@@ -272,6 +276,12 @@ fn frame_length(bytes: &[u8]) -> Option<usize> {
     Some(bytes.get(1..PREFIX_BYTES)?.get_u32() as usize)
 }
 
+/// The number of messages in `bytes`, which begin with a prefix.
+pub(crate) fn count_messages(bytes: &[u8]) -> usize {
+    let rests = std::iter::successors(Some(bytes), |rest| rest.get(PREFIX_BYTES + frame_length(rest)?..));
+    rests.count() - 1
+}
+
 /// Removes the next complete message from `bytes`, and returns it without its prefix.
 pub(crate) fn take_frame(bytes: &mut BytesMut) -> Option<Bytes> {
     let length = frame_length(bytes).filter(|length| bytes.len() >= PREFIX_BYTES + length)?;
@@ -338,6 +348,19 @@ pub(crate) fn unary_frames(frames: Vec<Bytes>) -> Response<Body> {
     respond(stream::iter(frames.into_iter().map(Frame::data).chain([ok_trailers()])))
 }
 
+/// Responds to a read with one message, which is already encoded with its prefix, and whose parts
+/// are produced while it is sent.
+///
+/// Go's gRPC ignores a status in the middle of a message, and reports "unexpected EOF", which no
+/// client retries. So an error fails the body instead, and the stream is reset. If the error lasts,
+/// the client's next attempt gets it before the first byte.
+pub(crate) fn unary_in_parts(parts: BoxStream<'static, Result<Bytes, Status>>) -> Response<Body> {
+    let frames = parts.map_ok(Frame::data).map_err(|status| Status::unavailable(status.message()));
+    let mut response = try_respond(frames.chain(stream::iter([Ok(ok_trailers())])));
+    response.extensions_mut().insert(Paced);
+    response
+}
+
 /// Responds with one message, whose last fields are encoded already.
 pub(crate) fn unary_with_tail(message: &impl Framed) -> Result<Response<Body>, Status> {
     let mut bytes = Vec::new();
@@ -392,7 +415,7 @@ fn join_frames<A: Framed>(messages: Vec<A>) -> impl Iterator<Item = Result<Bytes
 }
 
 /// Responds with bytes that are already framed.
-pub(crate) fn streaming_frames(bytes: BoxStream<'static, Result<Bytes, Status>>) -> Response<Body> {
+fn streaming_frames(bytes: BoxStream<'static, Result<Bytes, Status>>) -> Response<Body> {
     let mut response = respond(stream::unfold(Some(bytes), |bytes| async {
         let mut bytes = bytes?;
         Some(match bytes.try_next().await {
@@ -415,11 +438,14 @@ fn ok_trailers() -> Frame<Bytes> {
 }
 
 fn respond(frames: impl Stream<Item = Frame<Bytes>> + Send + 'static) -> Response<Body> {
-    let counted = frames.map(|frame| {
+    try_respond(frames.map(Ok))
+}
+
+fn try_respond(frames: impl Stream<Item = Result<Frame<Bytes>, Status>> + Send + 'static) -> Response<Body> {
+    let counted = frames.inspect_ok(|frame| {
         if let Some(data) = frame.data_ref() {
             SENT_BYTES.fetch_add(data.len() as u64, Relaxed);
         }
-        Ok::<_, Status>(frame)
     });
     let mut response = Response::new(Body::new(StreamBody::new(counted)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -466,6 +492,13 @@ mod tests {
             assert_eq!(buffer, frame);
             assert_eq!(buffer.capacity(), frame_bytes, "I14: memory that no quota counts");
         }
+    }
+
+    #[tokio::test]
+    async fn an_error_within_a_message_fails_the_body_instead_of_sending_a_status() {
+        let parts = [encode_frame(&(), 9), Err(Status::out_of_range("compacted"))];
+        let body = unary_in_parts(stream::iter(parts).boxed()).into_body();
+        assert_eq!(body.collect().await.unwrap_err().code(), Code::Unavailable);
     }
 
     #[tokio::test]

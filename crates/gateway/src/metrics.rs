@@ -21,7 +21,7 @@ use crate::convert::etcd_revision;
 use crate::grpc;
 use crate::membership::Membership;
 use crate::version::{CLUSTER_VERSION, VERSION};
-pub(crate) use calls::{RpcRecorder, client_timeout, short_calls};
+pub(crate) use calls::{RpcRecorder, client_timeout, received_messages, short_calls};
 use processes::Processes;
 
 /// Answers Prometheus scrapes. All threads share one exporter.
@@ -140,18 +140,18 @@ impl Exporter {
         for (name, help, bytes) in [
             ("client_grpc_received", "Bytes received from gRPC clients.", grpc::RECEIVED_BYTES.load(Relaxed)),
             ("client_grpc_sent", "Bytes sent to gRPC clients.", grpc::SENT_BYTES.load(Relaxed)),
-            (
-                "peer_received",
-                "Bytes that this gateway has received from other Synod processes.",
-                synod_link::received_bytes(),
-            ),
-            (
-                "peer_sent",
-                "Bytes that this gateway has sent to other Synod processes.",
-                synod_link::sent_bytes(),
-            ),
         ] {
             page.counter(&format!("etcd_network_{name}_bytes_total"), help).value(bytes as f64);
+        }
+
+        let traffic = synod_link::traffic();
+        page.counter("etcd_network_peer_received_bytes_total", "Bytes received from each Synod process.");
+        for (node, traffic) in &traffic {
+            page.labelled([("From", node)], traffic.received_bytes() as f64);
+        }
+        page.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to each Synod process.");
+        for (node, traffic) in &traffic {
+            page.labelled([("To", node)], traffic.sent_bytes() as f64);
         }
     }
 }

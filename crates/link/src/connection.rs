@@ -10,6 +10,8 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use synod_protocol::rights::Actor;
@@ -25,6 +27,7 @@ use tokio_util::codec::{Decoder, LengthDelimitedCodec};
 use crate::error::LinkError;
 use crate::outbox::Outbox;
 use crate::stream::Reader;
+use crate::traffic::Traffic;
 
 /// The initial capacity of the read buffer.
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -148,6 +151,7 @@ pub struct FrameReader {
     introduction: Option<Box<Introduction>>,
     /// Whether the peer has only the permissions of an unauthenticated client.
     is_anonymous: bool,
+    traffic: Option<Arc<Traffic>>,
 }
 
 impl FrameReader {
@@ -169,6 +173,7 @@ impl FrameReader {
             protocol: wire::SUPPORTED_VERSIONS.newest,
             introduction: None,
             is_anonymous: false,
+            traffic: None,
         }
     }
 
@@ -187,6 +192,10 @@ impl FrameReader {
     /// none.
     pub fn introduction(&self) -> Option<&Introduction> {
         self.introduction.as_deref()
+    }
+
+    pub(crate) fn count_in(&mut self, traffic: Option<Arc<Traffic>>) {
+        self.traffic = traffic;
     }
 
     pub(crate) fn set_anonymous(&mut self) {
@@ -251,7 +260,9 @@ impl FrameReader {
                 return Ok(Received::Progress);
             };
             let bytes = body.len();
-            crate::traffic::count(&crate::traffic::RECEIVED, bytes);
+            if let Some(traffic) = &self.traffic {
+                traffic.received.fetch_add(bytes as u64, Relaxed);
+            }
 
             if is_role_message(&body) {
                 if let Some(message) = wire::decode_message(body.freeze(), self.release)? {

@@ -16,6 +16,7 @@ use crate::outbox::Outbox;
 use crate::socket::{Detached, Socket};
 use crate::stream::{self, ByteStream, Outgoing, Reader};
 use crate::tls::{self, Credentials, Mismatch, certified_name, credentials, gateway_credentials, holder};
+use crate::traffic::Traffic;
 use synod_protocol::cluster::Protection;
 use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::rights::Actor;
@@ -450,6 +451,10 @@ impl PendingLink {
         // up to `chunk_bytes`.
         let cap = if matches!(hello.from, NodeId::Client(_)) { wire::CAP_CLIENT } else { wire::CAP_PEER };
         self.reader.set_max_frame_bytes(cap);
+
+        let traffic = Traffic::of(hello.from);
+        self.reader.count_in(traffic.clone());
+        self.outbox.count_in(traffic);
         Link { hello, user: self.user, reader: self.reader, outbox: self.outbox }
     }
 

@@ -53,5 +53,5 @@ pub use tls::{
     etcd_client_config, gateway_certificate_fault, gateway_usage_defect, holder, inspect, own_user,
     peer_certificate_fault, refusal_by_own_rules, report_expiry, trust_warning, user_holder, walk_der,
 };
-pub use traffic::{received_bytes, sent_bytes};
+pub use traffic::{Traffic, traffic};
 pub use trial::{FailedTrial, HttpProbe, RESTART_TEST, is_hung, probe_http, try_handshake};

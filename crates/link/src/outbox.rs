@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use synod_protocol::message::{Message, QueryReply, QueryResult, RangePage, ToClient};
@@ -16,6 +17,7 @@ use tokio::task::AbortHandle;
 
 use crate::pipe::IDLE_BUFFER_BYTES;
 use crate::stream::Outgoing;
+use crate::traffic::Traffic;
 
 /// Maximum slices in one write.
 const MAX_SLICES: usize = 1024;
@@ -46,6 +48,7 @@ pub struct Outbox {
     queued_bytes: usize,
     /// The task that waits until the full socket is writable again.
     blocked: Option<AbortHandle>,
+    traffic: Option<Arc<Traffic>>,
 }
 
 impl Drop for Outbox {
@@ -65,7 +68,12 @@ impl Outbox {
             written_offset: 0,
             queued_bytes: 0,
             blocked: None,
+            traffic: None,
         }
+    }
+
+    pub(crate) fn count_in(&mut self, traffic: Option<Arc<Traffic>>) {
+        self.traffic = traffic;
     }
 
     /// Bytes that wait to be written.
@@ -276,7 +284,9 @@ impl Outbox {
     }
 
     fn advance(&mut self, written: usize) {
-        crate::traffic::count(&crate::traffic::SENT, written);
+        if let Some(traffic) = &self.traffic {
+            traffic.sent.fetch_add(written as u64, Relaxed);
+        }
         self.queued_bytes -= written;
         self.written_offset += written;
         while let Some(segment) = self.segments.front_mut() {

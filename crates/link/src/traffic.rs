@@ -1,23 +1,43 @@
-//! Counts the bytes on all connections of this process, so that a program can report its traffic
-//! without access to the connections themselves.
+//! Counts the bytes that this process exchanges with each acceptor, proposer and learner, so that a
+//! program can report its traffic without access to the connections themselves.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
 
-pub(crate) static SENT: AtomicU64 = AtomicU64::new(0);
-pub(crate) static RECEIVED: AtomicU64 = AtomicU64::new(0);
+use synod_protocol::NodeId;
 
-/// Bytes of the frames that this process has sent to Synod's processes.
-pub fn sent_bytes() -> u64 {
-    SENT.load(Relaxed)
+static PEERS: Mutex<BTreeMap<NodeId, Arc<Traffic>>> = Mutex::new(BTreeMap::new());
+
+/// The bytes of the frames on all connections with one peer, after their handshakes.
+#[derive(Debug, Default)]
+pub struct Traffic {
+    pub(crate) sent: AtomicU64,
+    pub(crate) received: AtomicU64,
 }
 
-/// Bytes of the frames that this process has received from Synod's processes.
-pub fn received_bytes() -> u64 {
-    RECEIVED.load(Relaxed)
+impl Traffic {
+    /// The counters of a peer. A client has none, because there may be any number of clients.
+    pub(crate) fn of(peer: NodeId) -> Option<Arc<Traffic>> {
+        if matches!(peer, NodeId::Client(_)) {
+            return None;
+        }
+        Some(Arc::clone(PEERS.lock().unwrap_or_else(PoisonError::into_inner).entry(peer).or_default()))
+    }
+
+    /// Bytes that this process has sent to the peer.
+    pub fn sent_bytes(&self) -> u64 {
+        self.sent.load(Relaxed)
+    }
+
+    /// Bytes that this process has received from the peer.
+    pub fn received_bytes(&self) -> u64 {
+        self.received.load(Relaxed)
+    }
 }
 
-#[inline]
-pub(crate) fn count(counter: &AtomicU64, bytes: usize) {
-    counter.fetch_add(bytes as u64, Relaxed);
+/// The traffic with each peer to which this process has been connected.
+pub fn traffic() -> BTreeMap<NodeId, Arc<Traffic>> {
+    PEERS.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }

@@ -361,7 +361,7 @@ impl CallContext {
             .map_ok(|page| stream::iter(split_page(page).map(|part| Ok(Bytes::from(part.encode_to_vec())))))
             .try_flatten();
         let frames = stream::iter([Ok(prefix)]).chain(parts).boxed();
-        Ok(grpc::streaming_frames(frames))
+        Ok(grpc::unary_in_parts(frames))
     }
 
     /// Serves the RangeStream RPC, with one message per page. The returned reservation accounts for

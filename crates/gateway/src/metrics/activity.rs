@@ -22,6 +22,8 @@ pub(crate) static OPEN_WATCHES: Count = Count::new();
 /// The watches that lag behind, and are fetching the events that they missed.
 pub(crate) static SLOW_WATCHES: Count = Count::new();
 pub(crate) static SENT_EVENTS: Count = Count::new();
+/// The events that wait in the queues of watch streams, or are being written.
+pub(crate) static PENDING_EVENTS: Count = Count::new();
 pub(crate) static RENEWALS: Count = Count::new();
 /// The numbers of successful and failed responses of `/health`.
 pub(crate) static HEALTHY: Count = Count::new();
@@ -34,8 +36,11 @@ static TXN_RANGES: Count = Count::new();
 /// A counter or gauge of this process.
 pub(crate) struct Count(AtomicU64);
 
-/// A guard that adds 1 to a gauge for as long as the guard lives.
-pub(crate) struct Counted(&'static Count);
+/// A guard that adds to a gauge for as long as the guard lives.
+pub(crate) struct Counted {
+    gauge: &'static Count,
+    amount: usize,
+}
 
 impl Count {
     const fn new() -> Count {
@@ -47,8 +52,12 @@ impl Count {
     }
 
     pub(crate) fn enter(&'static self) -> Counted {
-        self.add(1);
-        Counted(self)
+        self.hold(1)
+    }
+
+    pub(crate) fn hold(&'static self, amount: usize) -> Counted {
+        self.add(amount);
+        Counted { gauge: self, amount }
     }
 
     fn get(&self) -> u64 {
@@ -58,7 +67,7 @@ impl Count {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Relaxed);
+        self.gauge.0.fetch_sub(self.amount as u64, Relaxed);
     }
 }
 
@@ -129,6 +138,11 @@ pub(super) fn render(page: &mut MetricsPage) {
 
     for (name, help, count) in [
         ("debugging_mvcc_watcher_total", "Number of open watches.", OPEN_WATCHES.get()),
+        (
+            "debugging_mvcc_pending_events_total",
+            "Number of events that wait to be sent.",
+            PENDING_EVENTS.get(),
+        ),
         (
             "debugging_mvcc_slow_watcher_total",
             "Number of watches that are lagging behind.",

@@ -16,7 +16,7 @@ use tonic::Code;
 use tonic::body::Body;
 
 use crate::api::DESCRIPTORS;
-use crate::grpc::STATUS;
+use crate::grpc::{STATUS, count_messages};
 
 /// The upper bounds of etcd's latency buckets, in microseconds.
 const BOUNDS_US: [u64; 11] =
@@ -53,6 +53,10 @@ pub(super) struct MethodCounters {
     labels: [String; 3],
     is_stream: bool,
     started: AtomicU64,
+    /// The messages of the clients' streams. `None` if the method takes one request.
+    received: Option<AtomicU64>,
+    /// The messages of the gateway's streams.
+    sent: AtomicU64,
     /// The numbers of finished RPCs, indexed by gRPC status code.
     handled: [AtomicU64; Code::Unauthenticated as usize + 1],
     /// A histogram of the durations of finished RPCs. Each RPC is counted in one bucket only, that
@@ -76,9 +80,10 @@ static METHODS: LazyLock<BTreeMap<String, MethodCounters>> = LazyLock::new(|| {
                 (false, false) => "unary",
             };
             let labels = [name, service, kind].map(String::from);
+            let received = method.is_client_streaming().then(AtomicU64::default);
             methods.insert(
                 format!("{service}/{name}"),
-                MethodCounters { labels, is_stream, ..MethodCounters::default() },
+                MethodCounters { labels, is_stream, received, ..MethodCounters::default() },
             );
         }
     }
@@ -88,6 +93,11 @@ static METHODS: LazyLock<BTreeMap<String, MethodCounters>> = LazyLock::new(|| {
 /// Returns the counters of a method in the package `etcdserverpb`, such as `KV/Put`.
 pub(super) fn counters_of(method: &str) -> &'static MethodCounters {
     &METHODS[&format!("etcdserverpb.{method}")]
+}
+
+/// The counter of request messages for the method at `path`, which must take a stream of them.
+pub(crate) fn received_messages(path: &str) -> &'static AtomicU64 {
+    METHODS[path.trim_start_matches('/')].received.as_ref().expect("the method takes a stream")
 }
 
 /// Records one RPC in the metrics. The RPC counts as finished when the recorder is dropped.
@@ -170,6 +180,9 @@ impl RpcRecorder {
             Body::new(body.map_frame(move |frame| {
                 if let Some(trailers) = frame.trailers_ref() {
                     self.set_code(trailers);
+                }
+                if let (Some(data), Some(method)) = (frame.data_ref(), self.method) {
+                    method.sent.fetch_add(count_messages(data) as u64, Relaxed);
                 }
                 frame
             }))
@@ -290,6 +303,24 @@ pub(super) fn render(page: &mut MetricsPage) {
     page.counter("grpc_server_started_total", "Number of RPCs started.");
     for method in METHODS.values() {
         page.labelled(method.labels(), method.started.load(Relaxed) as f64);
+    }
+
+    page.counter("grpc_server_msg_received_total", "Number of request messages received.");
+    for method in METHODS.values() {
+        let received = method.received.as_ref().unwrap_or(&method.started);
+        page.labelled(method.labels(), received.load(Relaxed) as f64);
+    }
+    page.counter("grpc_server_msg_sent_total", "Number of response messages sent.");
+    for method in METHODS.values() {
+        let sent = if method.is_stream { method.sent.load(Relaxed) } else { method.ended_with(Code::Ok) };
+        page.labelled(method.labels(), sent as f64);
+    }
+
+    page.counter("etcd_server_client_requests_total", "Number of RPCs started, by type.");
+    for (kind, is_stream) in [("unary", false), ("stream", true)] {
+        let methods = METHODS.values().filter(|method| method.is_stream == is_stream);
+        let started: u64 = methods.map(|method| method.started.load(Relaxed)).sum();
+        page.labelled([("client_api_version", "unknown"), ("type", kind)], started as f64);
     }
 
     page.counter("grpc_server_handled_total", "Number of RPCs completed, whether or not they succeeded.");

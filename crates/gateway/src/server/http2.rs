@@ -26,6 +26,7 @@ use synod_link::host;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{Sleep, sleep, timeout};
+use tonic::Code;
 use tonic::body::Body;
 
 use crate::grpc::{Paced, deadline_exceeded};
@@ -304,8 +305,14 @@ impl BodySender {
                 Some(Ok(Err(frame))) => {
                     return Poll::Ready(self.stream.send_trailers(frame.into_trailers().unwrap_or_default()));
                 }
-                Some(Err(_)) => {
-                    self.stream.send_reset(Reason::INTERNAL_ERROR);
+                Some(Err(status)) => {
+                    // gRPC clients retry a refused stream. Only a read fails with this status.
+                    let may_retry = status.code() == Code::Unavailable;
+                    self.stream.send_reset(if may_retry {
+                        Reason::REFUSED_STREAM
+                    } else {
+                        Reason::INTERNAL_ERROR
+                    });
                     return Poll::Ready(Ok(()));
                 }
                 None => return Poll::Ready(self.stream.send_data(Bytes::new(), true)),

@@ -77,9 +77,7 @@ async fn respond(
     let is_refused = is_lasting && request.extensions().get::<RefusedToken>().is_some();
     let reader = RequestReader::new(&ctx.limiter, Some(Arc::clone(ctx)), request, max_bytes);
     if is_refused {
-        return Ok(
-            reservation.attach_to_response(grpc::streaming(watch::refuse_all(ctx, reader.streaming())))
-        );
+        return Ok(reservation.attach_to_response(grpc::streaming(watch::refuse_all(ctx, requests(reader)))));
     }
 
     let response = route(Arc::clone(ctx), reader, origin, Guards { needs_leader, login }).await?;
@@ -87,6 +85,12 @@ async fn respond(
         return Ok(reservation.attach_to_response(response));
     }
     Ok(reservation.attach_to_first_frame(response))
+}
+
+/// The messages of a client's stream, which are counted in the metrics.
+fn requests<Q: prost::Message + Default + 'static>(reader: RequestReader) -> grpc::Requests<Q> {
+    let received = crate::metrics::received_messages(reader.path());
+    reader.streaming(received)
 }
 
 /// Whether the gRPC method at `path` is a long-lived RPC.
@@ -221,12 +225,12 @@ fn route<'a>(
         .boxed(),
         "/etcdserverpb.Watch/Watch" => async move {
             let batches =
-                watch::watch(Arc::clone(&ctx), origin.clone(), guards.login.clone(), reader.streaming());
+                watch::watch(Arc::clone(&ctx), origin.clone(), guards.login.clone(), requests(reader));
             Ok(streaming_response(ctx, origin.clone(), guards, batches))
         }
         .boxed(),
         "/etcdserverpb.Lease/LeaseKeepAlive" => async move {
-            let batches = lease::keep_alive(Arc::clone(&ctx), reader.streaming());
+            let batches = lease::keep_alive(Arc::clone(&ctx), requests(reader));
             Ok(streaming_response(ctx, origin.clone(), guards, batches))
         }
         .boxed(),

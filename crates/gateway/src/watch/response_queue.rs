@@ -12,6 +12,7 @@ use std::task::{Poll, ready};
 use bytes::Bytes;
 use futures::{Stream, stream};
 use prost::Message;
+use prost::encoding::{decode_key, decode_varint};
 use synod_protocol::metamorphic::Cap;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -22,6 +23,7 @@ use crate::grpc::{JOINED_BYTES, WithTail};
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::Reservation;
 use crate::limits::response_budget::{EXEMPT_BYTES, Share};
+use crate::metrics::activity::{Counted, PENDING_EVENTS};
 use crate::read_progress::{MAX_STALL, ReadProgress};
 use crate::util::lock;
 
@@ -110,11 +112,26 @@ enum Held {
         space: OwnedSemaphorePermit,
         _charge: Option<Box<Charge>>,
         _reservation: Option<Reservation>,
+        _pending: Counted,
     },
     /// A fragment of a [`FragmentSender`], which waits until this channel is dropped.
-    Fragment {
-        _written: oneshot::Sender<()>,
-    },
+    Fragment { _written: oneshot::Sender<()> },
+}
+
+/// Counts the events of these responses as pending. Each field of a tail is one event.
+fn count_pending<'a>(responses: impl IntoIterator<Item = &'a WithTail<WatchResponse>>) -> Counted {
+    let mut events = 0;
+    for response in responses {
+        events += response.head.events.len();
+        let mut tail = &response.tail[..];
+        while !tail.is_empty()
+            && let Ok(length) = decode_key(&mut tail).and_then(|_| decode_varint(&mut tail))
+        {
+            tail = &tail[length as usize..];
+            events += 1;
+        }
+    }
+    PENDING_EVENTS.hold(events)
 }
 
 /// Sends the fragments of one response one by one. From the first fragment until this value is
@@ -131,6 +148,7 @@ impl FragmentSender {
         &mut self,
         fragment: Result<WithTail<WatchResponse>, Status>,
     ) -> Result<(), Closed> {
+        let _pending = count_pending(&fragment);
         if self.exclusive.is_none() {
             let guard = self.sender.between_responses().await;
             let space = Arc::clone(&self.sender.free_bytes).acquire_many_owned(QUEUE_BYTES.get() as u32);
@@ -227,6 +245,7 @@ impl ResponseSender {
         fragments: Fragments,
         charge: Option<Box<Charge>>,
     ) -> Result<(), Closed> {
+        let pending = count_pending(fragments.iter().flatten());
         let encoded_bytes: usize =
             fragments.iter().flatten().map(|it| it.head.encoded_len() + it.tail.len()).sum();
         let mut bytes = RESPONSE_OVERHEAD_BYTES + encoded_bytes;
@@ -242,6 +261,7 @@ impl ResponseSender {
             space: space.await.map_err(|_| Closed)?,
             _charge: charge,
             _reservation: reservation,
+            _pending: pending,
         };
         self.queue.send(Box::new((fragments, held))).map_err(|_| Closed)
     }

@@ -77,9 +77,9 @@ async fn a_transaction_over_large_values_fetches_few_and_never_hides_that_it_has
     assert_eq!(found["kvs"][0]["value"].as_str().unwrap().len(), 1 << 20);
     let metrics = ureq::get(format!("http://{}/metrics", gateway.address())).call().unwrap();
     let metrics = metrics.into_body().read_to_string().unwrap();
-    let received =
-        metrics.lines().find_map(|line| line.strip_prefix("etcd_network_peer_received_bytes_total "));
-    assert!(received.unwrap().parse::<u64>().unwrap() < 10 << 20, "{received:?}");
+    let samples = metrics.lines().filter(|line| line.starts_with("etcd_network_peer_received_bytes_total{"));
+    let received: u64 = samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum();
+    assert!((1..10 << 20).contains(&received), "{received}");
 
     // The delete pushes the revision before it out of the history, sooner or later.
     let count = json!({"request_range": {"key": "k", "range_end": "l", "count_only": true}});

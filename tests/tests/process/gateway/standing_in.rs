@@ -17,7 +17,8 @@ use crate::json_client::JsonClient;
 /// The metrics of etcd's dashboard and alerts that one put and one scrape make positive.
 const POSITIVE: &str = "etcd_disk_backend_commit_duration_seconds_bucket etcd_disk_wal_fsync_duration_seconds_bucket \
     etcd_network_client_grpc_received_bytes_total etcd_network_client_grpc_sent_bytes_total \
-    etcd_network_peer_received_bytes_total etcd_network_peer_sent_bytes_total \
+    etcd_network_peer_received_bytes_total{From=\"l etcd_network_peer_sent_bytes_total{To=\"p \
+    etcd_server_client_requests_total grpc_server_msg_received_total grpc_server_msg_sent_total process_virtual_memory_bytes \
     etcd_network_peer_round_trip_time_seconds_bucket etcd_server_has_leader etcd_server_leader_changes_seen_total \
     etcd_server_proposals_applied_total etcd_server_proposals_committed_total etcd_server_quota_backend_bytes \
     etcd_mvcc_db_total_size_in_bytes etcd_mvcc_db_total_size_in_use_in_bytes grpc_server_handled_total \
