@@ -388,9 +388,11 @@ fn tabulate(facts: &Facts, answers: Vec<(NodeId, String, Result<Status, String>)
         Some((id, status))
     });
     let unopened = formations.clone().filter(|(_, status)| status.formation.cluster().is_none());
-    let unopened = Vec::from_iter(
-        unopened.map(|(id, status)| Unopened { id, prepared: !matches!(status.formation, Formation::Empty) }),
-    );
+    let unopened = Vec::from_iter(unopened.map(|(id, status)| Unopened {
+        id,
+        prepared: !matches!(status.formation, Formation::Empty),
+        replacement: facts.replacement(id),
+    }));
     let cluster_id = facts.cluster_id();
     let open: Vec<_> = formations
         .filter(|(_, status)| cluster_id.is_some() && status.formation.cluster() == cluster_id)

@@ -9,6 +9,7 @@
 //! is in effect.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Display};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -83,6 +84,12 @@ impl FromStr for HostReplacement {
     }
 }
 
+impl Display for HostReplacement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.old, self.new)
+    }
+}
+
 fn has_port(place: &str) -> bool {
     place.contains(':') && !place.ends_with(']')
 }
@@ -92,6 +99,22 @@ fn is_at(address: &str, place: &str) -> bool {
 }
 
 impl HostReplacement {
+    /// The replacement that admits `node` where it was found, if that isn't its address in the
+    /// roster. It names whole hosts if all of the old host's roles have moved together.
+    pub(crate) fn of_moved(node: NodeId, roster: &Roster, found: &Cluster) -> Option<HostReplacement> {
+        let old = roster.addresses.get(&node)?;
+        let new = found.address(node).filter(|new| new != old)?;
+
+        let hosts = HostReplacement { old: host_of(old).into(), new: host_of(new).into() };
+        let have_moved = |roles: BTreeMap<NodeId, String>| {
+            roles.iter().all(|(node, address)| found.address(*node) == Some(address))
+        };
+        if hosts.roles(roster).is_ok_and(have_moved) {
+            return Some(hosts);
+        }
+        Some(HostReplacement { old: old.clone(), new: new.into() })
+    }
+
     /// Admits the new host, or finishes an interrupted replacement. Returns the resulting rosters,
     /// and whether anything had to be done. The acceptors in `without` need not answer.
     pub async fn admit(
@@ -259,6 +282,29 @@ async fn wait_until_started(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_moved_acceptor_is_admitted_with_its_host_or_its_address() {
+        let cluster = |[a1, p1, l1]: [&str; 3]| {
+            let mut addresses = [a1, p1, l1].into_iter();
+            let tables = synod_protocol::cluster::tables((1, 1, 1), |_| addresses.next().unwrap().into());
+            Cluster::parse(&format!("name = 'x'\n{tables}"), &[]).unwrap()
+        };
+        let old = cluster(["old:1", "old:2", "other:3"]);
+        let mut roster = (*Rosters::default().now).clone();
+        roster.addresses = old.nodes().map(|(node, address)| (node, address.into())).collect();
+
+        for (found, expected) in [
+            (["old:1", "old:2", "other:3"], None),
+            (["new:1", "new:2", "other:3"], Some("old=new")),
+            (["new:1", "old:2", "other:3"], Some("old:1=new:1")),
+            (["old:9", "old:2", "other:3"], Some("old:1=old:9")),
+            (["other:1", "other:2", "other:3"], Some("old:1=other:1")),
+        ] {
+            let replacement = HostReplacement::of_moved(AcceptorId(1).into(), &roster, &cluster(found));
+            assert_eq!(replacement.map(|it| it.to_string()).as_deref(), expected, "{found:?}");
+        }
+    }
 
     #[test]
     fn a_replacement_names_one_host_or_two() {

@@ -4,15 +4,17 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
+use synod_protocol::advice::Deployment;
 use synod_protocol::cluster::is_vacant;
 use synod_protocol::message::Status;
-use synod_protocol::{Cluster, ClusterId, HealthReport, NodeId, RoleProblem, TroubleKind};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, RoleProblem, TroubleKind};
 
 use super::disks::Disks;
 use super::problem::Problem;
 use super::topology::{Abilities, Nodes, Topology};
 use super::unfinished::UnfinishedChange;
 use super::{ClusterStatus, tabulate};
+use crate::membership::HostReplacement;
 
 /// The members' answers. Missing details are never treated as a problem, because they may not have
 /// been requested, or an older release may not report them.
@@ -93,6 +95,19 @@ impl Facts {
         self.foreign.clone_from(&full.foreign);
         self.disks.clone_from(&full.disks);
         self.unreached = &full.unreached & &self.find_unreached(&self.reports);
+    }
+
+    /// The command that admits an acceptor's empty disk. `--replace` would look for the acceptor at
+    /// its address in the roster, so one that answers elsewhere needs `--replace-host`.
+    pub(super) fn replacement(&self, acceptor: AcceptorId) -> String {
+        let deployment = Deployment::of(&self.cluster.name);
+        let roster = self.disks.as_ref().map(|disks| &disks.rosters.now);
+        match roster.and_then(|roster| HostReplacement::of_moved(acceptor.into(), roster, &self.cluster)) {
+            Some(hosts) if deployment != Deployment::LikeEtcd => {
+                format!("`synod admin change --replace-host {hosts}`")
+            }
+            Some(_) | None => deployment.replacement(acceptor),
+        }
     }
 
     /// All acceptors, proposers and learners, without observers.

@@ -33,12 +33,14 @@ pub(super) struct OpenAcceptor {
 }
 
 /// An acceptor that is up and not open.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Unopened {
     pub(super) id: AcceptorId,
     /// Whether `synod admin form` has prepared it and only has to open it. Otherwise its disk is
     /// empty, and it must join by reconfiguration.
     pub(super) prepared: bool,
+    /// The command that admits its empty disk.
+    pub(super) replacement: String,
 }
 
 /// The fault tolerance of the acceptors.
@@ -112,14 +114,11 @@ pub(super) fn acceptors(
         waiting: unopened
             .iter()
             .filter(|_| !voters.is_empty())
-            .map(|Unopened { id, prepared }| {
+            .map(|Unopened { id, prepared, replacement }| {
                 let remedy = if *prepared {
                     Remedy::FinishFormation.worded(deployment)
                 } else if quorum {
-                    format!(
-                        "check its --data-dir and mount, or if its disk is lost, run {}",
-                        deployment.replacement(*id)
-                    )
+                    format!("check its --data-dir and mount, or if its disk is lost, run {replacement}")
                 } else {
                     // No acceptor can be admitted without a quorum.
                     format!(
