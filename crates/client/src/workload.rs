@@ -1,4 +1,4 @@
-//! A closed-loop workload that puts load on a cluster and checks every reply.
+//! A workload that puts load on a cluster and checks every reply.
 //!
 //! Logical clients share a few sessions, and each has one call in flight. Each writes only its own
 //! keys, so its ledger knows which replies are possible: a read must show the client's acknowledged
@@ -9,6 +9,7 @@
 mod config;
 mod ledger;
 mod recorder;
+mod schedule;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +23,7 @@ use rand::{RngExt, SeedableRng};
 use synod_link::host;
 use synod_protocol::Cluster;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::client::{Client, Options};
 use crate::outcome::CallError;
@@ -30,12 +31,15 @@ pub use config::{Config, Mix};
 use ledger::{KeyState, Ledger};
 use recorder::Recorder;
 pub use recorder::{Report, Second};
+use schedule::Schedule;
 
 /// The size of the label with which every value begins: the numbers of the logical client and of
 /// its write.
 const LABEL_BYTES: usize = 16;
 /// How often the final check tries to read a key.
 const VERIFY_ATTEMPTS: usize = 3;
+/// How long the last second is extended for the calls that are in flight at its end.
+const LAST_SECOND_GRACE: Duration = Duration::from_millis(250);
 /// How many deletes run at once.
 const CONCURRENT_DELETES: usize = 512;
 
@@ -79,8 +83,8 @@ fn lock(recorder: &Shared) -> MutexGuard<'_, Recorder> {
     recorder.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs a workload, and calls `on_second` every second. Once `stop` completes, the clients begin no
-/// new calls.
+/// Runs a workload, and calls `on_second` every second and at the end. Once `stop` completes, the
+/// clients begin no new calls.
 ///
 /// ```no_run
 /// # async fn example(cluster: synod_client::Cluster) {
@@ -105,8 +109,10 @@ pub async fn run(
         (0..config.session_count()).map(|_| Client::connect(cluster.clone(), options)).collect();
     let prefix: Arc<str> = format!("workload/{:016x}", host::random::<u64>()).into();
     let keys_per_client = config.keys.div_ceil(config.clients.max(1)).max(1);
-    let recorder: Shared = Arc::new(Mutex::new(Recorder::new(Instant::now(), config.mix.get < 100)));
-    let until = Instant::now() + config.duration.min(crate::clock::FOREVER);
+    let started_at = Instant::now();
+    let recorder: Shared = Arc::new(Mutex::new(Recorder::new(started_at, config)));
+    let schedule =
+        Arc::new(Schedule::new(started_at, config.duration.min(crate::clock::FOREVER), config.rate));
     let running: Vec<_> = (0..config.clients)
         .map(|number| {
             let worker = Worker {
@@ -118,26 +124,34 @@ pub async fn run(
                 value_bytes: config.value_bytes.max(LABEL_BYTES),
                 writes: 0,
             };
-            worker.spawn(config, until, Arc::clone(&recorder))
+            worker.spawn(config, Arc::clone(&schedule), Arc::clone(&recorder))
         })
         .collect();
     let all = join_all(running);
     tokio::pin!(all, stop);
-    let mut tick = tokio::time::interval(Duration::from_secs(1));
-    tick.tick().await;
+
     let workers = loop {
+        let mut tick = started_at + Duration::from_secs(started_at.elapsed().as_secs() + 1);
+        if tick == schedule.until {
+            tick += LAST_SECOND_GRACE;
+        }
         tokio::select! {
             biased;
             workers = &mut all => break workers,
-            () = &mut stop, if !lock(&recorder).is_stopped() => lock(&recorder).stop(),
-            _ = tick.tick() => {
+            () = &mut stop, if lock(&recorder).stopped_at().is_none() => lock(&recorder).stop(),
+            () = sleep_until(tick) => {
                 let second = lock(&recorder).second();
                 on_second(&second);
             }
         }
     };
+    let last = lock(&recorder).second();
+    on_second(&last);
+
     let workers = workers.into_iter().map(|worker| worker.expect("a client's task ends by itself")).collect();
-    let report = lock(&recorder).report(config, until.min(Instant::now()));
+    let stopped = lock(&recorder).stopped_at().unwrap_or_else(Instant::now).min(schedule.until);
+    let unsent = schedule.unsent(stopped).await;
+    let report = lock(&recorder).report(config, stopped, unsent);
     Finished { report, workers, clients, prefix }
 }
 
@@ -181,15 +195,21 @@ impl Worker {
     /// This isn't inlined, so that the task is compiled in this crate, however the calling crate is
     /// optimized.
     #[inline(never)]
-    fn spawn(self, config: &Config, until: Instant, recorder: Shared) -> JoinHandle<Worker> {
-        host::spawn(self.run(config.mix, until, config.calls, recorder))
+    fn spawn(self, config: &Config, schedule: Arc<Schedule>, recorder: Shared) -> JoinHandle<Worker> {
+        host::spawn(self.run(config.mix, schedule, config.calls, recorder))
     }
 
-    async fn run(mut self, mix: Mix, until: Instant, calls: Option<u64>, recorder: Shared) -> Worker {
-        while Instant::now() < until && !lock(&recorder).should_stop(calls) {
+    async fn run(
+        mut self,
+        mix: Mix,
+        schedule: Arc<Schedule>,
+        calls: Option<u64>,
+        recorder: Shared,
+    ) -> Worker {
+        while let Some(due) = schedule.next(|| lock(&recorder).should_stop(calls)).await {
             let key = self.random.random_range(0..self.ledger.len());
             let percent = self.random.random_range(0..100_u8);
-            let started_at = Instant::now();
+            lock(&recorder).begin(due);
             let (result, write) = if percent < mix.put {
                 (self.put(key, &recorder).await, true)
             } else if percent < mix.put.saturating_add(mix.get) {
@@ -197,7 +217,7 @@ impl Worker {
             } else {
                 (self.delete(key, &recorder).await, true)
             };
-            lock(&recorder).record(started_at, Instant::now(), &result, write);
+            lock(&recorder).record(due, Instant::now(), &result, write);
             if result.is_err() {
                 // A call that failed at once may fail at once again: don't spin.
                 tokio::time::sleep(Duration::from_millis(1)).await;

@@ -313,6 +313,24 @@ async fn workload_prints_one_object() {
         .synod(&[&arguments[..], &["--seconds", "1", "--keys", "1", "--clients", "1"]].concat(), b"")
         .await;
     assert_eq!(code(&output), 3, "{}", messages(&output));
+
+    let flags = ["--seconds", "2", "--rate", "5", "--per-second", "-", "--output", "json"];
+    let output = cluster.synod(&[&arguments[..], &flags].concat(), b"").await;
+    let rows = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>();
+    let rows = Vec::from_iter(rows.map(Result::unwrap));
+    let [first, .., summary] = &rows[..] else { panic!("{}", messages(&output)) };
+    assert!(first["time"].is_number() && first["ok"] == 0 && first["p99_us"].is_null(), "{first}");
+    assert!(summary["availability"] == 0.0 && summary["p99_us"].is_null(), "{summary}");
+}
+
+#[tokio::test]
+async fn an_empty_variable_counts_as_unset() {
+    for (value, expected) in [("", 0), ("nonsense", 2)] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_synod"));
+        command.args(["completions", "bash"]).env("SYNOD_DEADLINE_MS", value).env("SYNOD_INSECURE", value);
+        let output = run(command, Vec::new()).await;
+        assert_eq!(code(&output), expected, "{}", messages(&output));
+    }
 }
 
 #[tokio::test]

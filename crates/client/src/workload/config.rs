@@ -1,5 +1,6 @@
 //! The settings of the load test that `workload::run` and `synod workload` perform.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::client::Options;
@@ -25,6 +26,9 @@ pub struct Config {
     pub duration: Duration,
     /// If set, the clients also stop once this many requests have succeeded.
     pub calls: Option<u64>,
+    /// The requests per second of all clients together. If set, latency counts from the moment at
+    /// which a request was due. Otherwise each client sends its next request after each reply.
+    pub rate: Option<NonZeroU32>,
     /// The mix of operations.
     pub mix: Mix,
     /// The total number of keys, which is rounded up so that all clients have equally many. Every
@@ -45,6 +49,7 @@ impl Default for Config {
             sessions: 0,
             duration: Duration::from_secs(10),
             calls: None,
+            rate: None,
             mix: Mix { put: 50, get: 40 },
             keys: 1_000,
             value_bytes: 256,

@@ -94,9 +94,9 @@ fn findings(report: &workload::Report, verification: &Verification, all_serve: b
         unknown: report.unknown,
         violations: report.violations + verification.violations.len() as u64,
         read_back: verification.keys,
-        p50_us: report.p50_us,
-        p99_us: report.p99_us,
-        max_us: report.max_us,
+        p50_us: report.p50_us.unwrap_or_default(),
+        p99_us: report.p99_us.unwrap_or_default(),
+        max_us: report.max_us.unwrap_or_default(),
         longest_gap_us: report.longest_gap_ms.unwrap_or_default() * 1_000,
         all_serve,
         ..Findings::default()
@@ -124,7 +124,7 @@ impl LoadReporter {
             ok_per_s: sum(|second| second.ok) / SECONDS_PER_LOAD_EVENT as u64,
             failed: sum(|second| second.failed),
             unknown: sum(|second| second.unknown),
-            p99_us: self.seconds.iter().map(|second| second.p99_us).max().unwrap_or_default(),
+            p99_us: self.seconds.iter().filter_map(|second| second.p99_us).max().unwrap_or_default(),
         };
         self.seconds.clear();
         self.supervisor.record(&event);

@@ -1,12 +1,18 @@
-//! `synod workload`: a closed-loop load generator that checks every reply.
+//! `synod workload`: a load generator that checks every reply.
 
+use std::fs::File;
+use std::io::Write;
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
 use synod_client::workload::{self, Config, Mix, Second};
-use synod_console::{Shutdown, duration, eprintln, fail, println};
+use synod_console::{Output, Shutdown, duration, eprintln, fail, println};
+use synod_operator::membership::discover;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use crate::exit::Exit;
 use crate::invocation::Invocation;
@@ -14,6 +20,9 @@ use crate::output::Format;
 
 const ENDS: &str = "Ctrl-C stops the load and checks the keys; a second Ctrl-C exits immediately. The exit code is 1 if \
      a response was wrong, and 3 if no request was answered or a key couldn't be read back.";
+
+/// How long the check before the load waits for the members, and then for a refusal.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Generate load, measure throughput and latency, and check every reply.
 ///
@@ -36,6 +45,10 @@ pub(crate) struct Workload {
     /// Stop earlier, after this many answered requests
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     calls: Option<u64>,
+    /// Send this many requests per second in total. Latency then counts from the moment at which a
+    /// request was due, so an outage shows in it [default: as fast as the replies arrive]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    rate: Option<u32>,
     /// Percent of puts. If the given percentages add up to 100, the others are 0 [default: 50]
     #[arg(long)]
     put: Option<u8>,
@@ -57,6 +70,10 @@ pub(crate) struct Workload {
     /// Output format
     #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
     output: Format,
+    /// Write one JSON row per second to this file, or with - to standard output. `synod-view plot`
+    /// draws these rows
+    #[arg(long, value_name = "FILE")]
+    per_second: Option<PathBuf>,
     /// Don't read everything back at the end
     #[arg(long)]
     no_verify: bool,
@@ -112,21 +129,65 @@ impl Workload {
             sessions: self.sessions as usize,
             duration: Duration::from_secs(self.seconds),
             calls: self.calls,
+            rate: self.rate.and_then(NonZeroU32::new),
             mix,
             keys: self.keys as usize,
             value_bytes: self.value_bytes as usize,
             seed: self.seed,
             deadline: invocation.deadline,
         };
-        // An unreachable cluster is reported at once, and not as a workload without replies.
-        invocation.client().get("").await?;
-        let summary = until_stopped(|asked| run(invocation, &config, !self.no_verify, asked)).await?;
+        probe(invocation).await?;
+
+        let mut rows = open_rows(self.per_second.as_deref())?;
+        let mut written = Ok(());
+        let on_second = |second: &Second| {
+            print_progress(second);
+            if written.is_ok() {
+                let row = serde_json::to_string(second).expect("plain data with string keys") + "\n";
+                written = rows.write_all(row.as_bytes());
+            }
+        };
+        let summary =
+            until_stopped(|asked| run(invocation, &config, !self.no_verify, on_second, asked)).await?;
         match self.output {
             Format::Json => println!("{}", serde_json::to_string(&summary)?),
             Format::Table | Format::Raw => print(&summary),
         }
+        written.context("the rows of --per-second are incomplete")?;
         Ok(summary.exit())
     }
+}
+
+/// Fails if the cluster can't be reached, or refuses this client. A cluster that only can't serve
+/// passes, because its outage is what the workload measures.
+async fn probe(invocation: &Invocation) -> anyhow::Result<()> {
+    let client = invocation.client();
+    if discover(&invocation.cluster, PROBE_TIMEOUT).await.is_err() {
+        client.get("").await?;
+    } else if let Ok(reply) = timeout(PROBE_TIMEOUT.min(invocation.deadline / 2), client.get("")).await {
+        reply?;
+    }
+    Ok(())
+}
+
+/// Opens the destination of `--per-second`.
+fn open_rows(path: Option<&Path>) -> anyhow::Result<Box<dyn Write>> {
+    Ok(match path {
+        None => Box::new(std::io::sink()),
+        Some(path) if path == Path::new("-") => Box::new(Output),
+        Some(path) => Box::new(
+            File::create(path)
+                .with_context(|| format!("nothing was done, because {} can't be written", path.display()))?,
+        ),
+    })
+}
+
+fn print_progress(Second { at, ok, failed, unknown, p50_us, p99_us, .. }: &Second) {
+    let latency = p50_us.zip(*p99_us).map(|(p50, p99)| format!("  p50 {p50:>7} us  p99 {p99:>8} us"));
+    eprintln!(
+        "{at:>4.0} s  {ok:>8} ok  {failed:>6} failed  {unknown:>6} unknown{}",
+        latency.unwrap_or_default()
+    );
 }
 
 /// Runs `work` to its end. A first stop signal ends it early, and a second one at once.
@@ -150,17 +211,14 @@ async fn run(
     invocation: &Invocation,
     config: &Config,
     verify: bool,
+    on_second: impl FnMut(&Second),
     asked: oneshot::Receiver<()>,
 ) -> Summary {
-    let live = |second: &Second| {
-        eprintln!(
-            "{:>4.0} s  {:>8} ok  {:>6} failed  {:>6} unknown  p50 {:>7} us  p99 {:>8} us",
-            second.at, second.ok, second.failed, second.unknown, second.p50_us, second.p99_us
-        );
-    };
     // Dropping the sender requests the stop.
-    let mut finished = workload::run(&invocation.cluster, config, live, async { drop(asked.await) }).await;
-    let verification = if verify { Some(finished.verify().await) } else { None };
+    let mut finished =
+        workload::run(&invocation.cluster, config, on_second, async { drop(asked.await) }).await;
+    // If nothing was acknowledged, nothing can have been lost.
+    let verification = if verify && finished.report.ok > 0 { Some(finished.verify().await) } else { None };
     let (keys_left, prefix) = finished.remove().await;
     let report = finished.report.clone();
     finished.close().await;
@@ -190,7 +248,14 @@ fn print(summary: &Summary) {
         "{} ok, {} failed, {} unknown in {:.1} s: {:.0} calls/s",
         report.ok, report.failed, report.unknown, report.seconds, report.ops_per_s
     );
-    println!("latency  p50 {} us, p99 {} us, max {} us", report.p50_us, report.p99_us, report.max_us);
+    if report.unsent > 0 {
+        println!("not sent  {} calls, which were due while all clients waited for replies", report.unsent);
+    }
+    println!("availability  {:.1} % of the time", report.availability * 100.0);
+    match (report.p50_us, report.p99_us, report.max_us) {
+        (Some(p50), Some(p99), Some(max)) => println!("latency  p50 {p50} us, p99 {p99} us, max {max} us"),
+        _ => println!("latency  none, because no call succeeded: see `synod status`"),
+    }
     if let Some(gap) = report.longest_gap_ms {
         println!("longest time without an acknowledged write  {gap} ms");
     }
