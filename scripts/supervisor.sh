@@ -78,6 +78,6 @@ if [[ $action == up || $action == chaos ]] && ! command -v synod >/dev/null; the
 fi
 
 # The default cluster file, wherever this is called from; --cluster and SYNOD_CLUSTER go before it.
-[[ " $* " == *" --dev "* ]] || export SYNOD_CLUSTER=${SYNOD_CLUSTER:-$root/deploy/local.toml}
+[[ " $* " == *" --dev "* || " $*" == *" --acceptors"* ]] || export SYNOD_CLUSTER=${SYNOD_CLUSTER:-$root/deploy/local.toml}
 # The demo names this script in its advice.
 SUPERVISOR_SCRIPT=$0 exec "$bin/synod-supervisor" "$@"

@@ -185,6 +185,13 @@ fn with_service_aliases(host: &str) -> Vec<String> {
     names
 }
 
+/// Checks that the cluster's clients and each of its members have a usable certificate, if it has
+/// TLS.
+pub fn check_all(cluster: &Cluster) -> Result<(), synod_link::CredentialsError> {
+    let mut nodes = [ClientId(0).into()].into_iter().chain(cluster.nodes().map(|(node, _)| node));
+    nodes.try_for_each(|node| synod_link::certificate_expiry(cluster, node).map(drop))
+}
+
 /// The hosts in the directory's certificate for gateways that the cluster file doesn't list. Empty
 /// if the certificate belongs to another cluster.
 pub fn unlisted_hosts(cluster: &Cluster, directory: &Path) -> Vec<String> {

@@ -21,5 +21,6 @@ mod socket;
 
 pub use command::ControlCommand;
 pub(crate) use executor::Executor;
+pub use lookup::WhichSupervisor;
 pub(crate) use registration::Registration;
 pub(crate) use socket::{ControlSocket, SocketPath};

@@ -21,7 +21,7 @@ use synod_protocol::NodeId;
 use tokio::time::sleep;
 
 use crate::supervision::Supervisor;
-use crate::timeline::Event;
+use crate::timeline::{Action, Event};
 pub use chaos::{Chaos, ChaosConfig, ChaosError};
 
 /// A temporary failure. It prints as a sentence without a full stop, such as "a3 is killed".
@@ -31,11 +31,20 @@ pub trait Fault: Display {
 
     /// Ends the fault. Doesn't wait for the processes to recover.
     fn end(&mut self) -> LocalBoxFuture<'_, ()>;
+
+    /// What the fault does to which processes, if one action describes it.
+    fn action(&self) -> Option<(Action, &[NodeId])> {
+        None
+    }
 }
 
 /// Records a fault in the timeline, begins it, and waits for `duration`. The caller then ends it.
 pub async fn inject(supervisor: &Supervisor, fault: &mut dyn Fault, duration: Duration) {
-    supervisor.record(&Event::Fault { what: fault.to_string(), lasts_ms: duration.as_millis() as u64 });
+    let (action, nodes) = fault.action().unzip();
+    let nodes = nodes.into_iter().flatten().map(NodeId::to_string).collect();
+    let lasts_ms = duration.as_millis() as u64;
+    supervisor.record(&Event::Fault { what: fault.to_string(), lasts_ms, action, nodes });
+
     fault.begin().await;
     sleep(duration).await;
 }

@@ -27,5 +27,5 @@ pub mod timeline;
 pub mod torture;
 mod up;
 
-pub use control::ControlCommand;
+pub use control::{ControlCommand, WhichSupervisor};
 pub use up::Up;

@@ -11,7 +11,7 @@ use clap::{Args, Parser, Subcommand};
 use rustix::fs::Mode;
 use rustix::process::{setsid, umask};
 use synod_console::{
-    ClusterSource, cluster, duration, eprintln, ignore_hangups, local_cluster, log, stopped_cluster,
+    ClusterSource, cluster, duration, eprintln, fail, ignore_hangups, local_cluster, log, stopped_cluster,
 };
 use synod_supervisor::fault::{Chaos, ChaosConfig};
 use synod_supervisor::local_cluster::{EXAMPLE, RoleKind, UserCluster};
@@ -47,7 +47,7 @@ enum Command {
         #[command(flatten)]
         flags: ClusterFlags,
         /// Run only the acceptor, proposer and learner with this ID; the others run elsewhere
-        #[arg(long, value_name = "ID", conflicts_with = "relays")]
+        #[arg(long, value_name = "ID", conflicts_with = "relays", value_parser = synod_console::flags::id("apl"))]
         only: Option<u16>,
         /// Run one acceptor, one proposer and one learner on free ports, to test your programs.
         /// With a new --data-dir DIR, the cluster starts empty, and its file is DIR/cluster.toml
@@ -223,6 +223,10 @@ struct ClusterFlags {
     /// Pass all connections through relays in the supervisor, which `cut` needs. This is slower
     #[arg(long)]
     relays: bool,
+    /// Generate a cluster with this many acceptors, on free ports. Each size needs its own
+    /// --data-dir DIR, and its file is DIR/cluster.toml
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
+    acceptors: Option<u16>,
     /// The cluster file [default: deploy/local.toml if it exists, otherwise a generated one]
     #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE")]
     cluster: Option<PathBuf>,
@@ -238,15 +242,18 @@ struct ClusterFlags {
 impl ClusterFlags {
     /// The cluster file, and its user cluster if the supervisor has generated the file.
     fn file(&self, is_dev: bool) -> Result<(PathBuf, Option<UserCluster>)> {
-        if !is_dev && let Some(file) = self.cluster.clone().or_else(|| self.example()) {
+        if !is_dev
+            && self.acceptors.is_none()
+            && let Some(file) = self.cluster.clone().or_else(|| self.example())
+        {
             return Ok((file, None));
         }
         ensure!(
-            self.cluster == std::env::var_os("SYNOD_CLUSTER").map(PathBuf::from),
-            "--dev generates its own cluster file, so it can't be combined with --cluster; nothing was \
-             started"
+            self.cluster.is_none() || self.cluster == std::env::var_os("SYNOD_CLUSTER").map(PathBuf::from),
+            "{} generates its own cluster file, so it can't be combined with --cluster; nothing was started",
+            if is_dev { "--dev" } else { "--acceptors" }
         );
-        let user_cluster = UserCluster::open(self.data_dir.clone(), is_dev)?;
+        let user_cluster = UserCluster::open(self.data_dir.clone(), is_dev, self.acceptors)?;
         Ok((user_cluster.file.clone(), Some(user_cluster)))
     }
 
@@ -332,7 +339,7 @@ fn close_inherited_descriptors() {
 }
 
 fn main() -> ExitCode {
-    let flags = Flags::parse();
+    let flags: Flags = synod_console::flags::parse();
     if let Command::Up { flags, .. } | Command::Chaos { flags, .. } = &flags.command
         && flags.detached_child
     {
@@ -353,7 +360,7 @@ fn main() -> ExitCode {
         ended
     });
     let code = ended.unwrap_or_else(|error| {
-        eprintln!("synod-supervisor: {error:#}");
+        fail("synod-supervisor", error.as_ref());
         ExitCode::FAILURE
     });
     log::flush();

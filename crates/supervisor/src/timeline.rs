@@ -1,12 +1,12 @@
-//! The timeline: what happened, and when, in seconds since the start. Printed as short aligned
-//! lines, and written to a file as JSON lines.
+//! The timeline: what happened, and when. Printed as short aligned lines, and appended to a file as
+//! JSON lines, whose fields `deploy/docs/command.md` documents.
 
 use std::fs::File;
 use std::io::{IsTerminal, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use synod_console::println;
 use synod_protocol::Ballot;
 
@@ -16,8 +16,24 @@ const GREEN: &str = "32";
 const YELLOW: &str = "33";
 const CYAN: &str = "36";
 
+/// What was done to some processes. Each action is named after the command that does it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "the commands' help describes them")]
+pub enum Action {
+    Kill,
+    Start,
+    Restart,
+    Pause,
+    Resume,
+    Cut,
+    Heal,
+    Corrupt,
+    Wipe,
+}
+
 /// Something that happened to the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
     /// All processes of the cluster were started.
@@ -45,6 +61,10 @@ pub enum Event {
         what: String,
         /// Milliseconds until it ends.
         lasts_ms: u64,
+        /// What is done, unless this is one of the torture's other faults.
+        action: Option<Action>,
+        /// The processes to which that action is done.
+        nodes: Vec<String>,
     },
     /// A process died, and no fault of this run killed it.
     Died {
@@ -132,6 +152,16 @@ pub enum Event {
     ByHand {
         /// The change, as a sentence.
         what: String,
+        /// What was done.
+        action: Action,
+        /// The processes to which it was done.
+        nodes: Vec<String>,
+        /// When it began, in seconds since 1970. The event is recorded once it is complete.
+        began: f64,
+        /// The number of acceptors that vote afterwards.
+        voters: usize,
+        /// Whether they are a quorum.
+        quorum: bool,
     },
     /// A process has exited, and isn't restarted.
     StaysDown {
@@ -157,11 +187,21 @@ pub enum Event {
     },
 }
 
-#[derive(Serialize)]
-struct Line<'a> {
-    at_s: f64,
+/// One line of the timeline's file.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Line {
+    /// The wall-clock time, in seconds since 1970.
+    pub time: f64,
+    /// Seconds since the supervisor started.
+    pub at_s: f64,
+    /// What happened.
     #[serde(flatten)]
-    event: &'a Event,
+    pub event: Event,
+}
+
+/// The wall-clock time in seconds since 1970, to the millisecond.
+pub(crate) fn wall_clock() -> f64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as f64 / 1e3
 }
 
 impl Event {
@@ -201,7 +241,7 @@ impl Event {
             Event::Formed { cluster } => ("formed", GREEN, "", format!("cluster {cluster}")),
             Event::Elected { node, ballot } => ("elected", CYAN, node, format!("leads at ballot {ballot}")),
             Event::NoLeader => ("no leader", YELLOW, "", String::new()),
-            Event::Fault { what, lasts_ms } => ("fault", RED, "", format!("{what}, for {lasts_ms} ms")),
+            Event::Fault { what, lasts_ms, .. } => ("fault", RED, "", format!("{what}, for {lasts_ms} ms")),
             Event::Died { node, pid, how, back_in_ms } => {
                 ("died", RED, node, format!("pid {pid}, {how}; back in {back_in_ms} ms"))
             }
@@ -253,7 +293,7 @@ impl Event {
             Event::Stopped { killed, why } => {
                 ("stopped", YELLOW, "all", format!("{killed} had to be killed: {why}"))
             }
-            Event::ByHand { what } => ("by hand", YELLOW, "", what.clone()),
+            Event::ByHand { what, .. } => ("by hand", YELLOW, "", what.clone()),
             Event::StaysDown { node, why } => ("stays down", RED, node, why.clone()),
             Event::Members { members } => ("members", CYAN, "", members.join(" ")),
             Event::Restored { what } => ("restored", YELLOW, "", what.clone()),
@@ -290,7 +330,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// A timeline that starts at zero, with its JSON lines in `path`.
+    /// A timeline that starts at zero, and appends its JSON lines to `path`.
     ///
     /// # Errors
     /// If the file can't be made.
@@ -327,15 +367,17 @@ impl Timeline {
     }
 
     fn write(&mut self, at_s: f64, event: &Event) {
-        let json = serde_json::to_string(&Line { at_s, event }).expect("plain data with string keys");
-        if let Err(error) = writeln!(self.file, "{json}") {
+        let line = Line { time: wall_clock(), at_s, event: event.clone() };
+        let json = serde_json::to_string(&line).expect("plain data with string keys") + "\n";
+        // One write, because supervisors with `--only` may share the file.
+        if let Err(error) = self.file.write_all(json.as_bytes()) {
             tracing::debug!(%error, "failed to write some events to the timeline file");
         }
     }
 }
 
 fn create(path: &Path) -> std::io::Result<File> {
-    let file = File::options().read(true).write(true).create(true).truncate(true).open(path);
+    let file = File::options().read(true).append(true).create(true).open(path);
     file.map_err(|error| {
         std::io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
     })
@@ -347,7 +389,8 @@ mod tests {
 
     #[test]
     fn lines_are_aligned_and_plain_without_a_terminal() {
-        let fault = Event::Fault { what: "a3 is killed".into(), lasts_ms: 700 };
+        let fault =
+            Event::Fault { what: "a3 is killed".into(), lasts_ms: 700, action: None, nodes: Vec::new() };
         let restarted = Event::Restarted { node: "a3".into(), pid: 42 };
         assert_eq!(fault.line(3.2, false), "    3.200 s  fault             a3 is killed, for 700 ms");
         assert_eq!(restarted.line(12.9, false), "   12.900 s  restarted    a3   pid 42");
@@ -358,7 +401,18 @@ mod tests {
     #[test]
     fn events_are_written_as_json_lines() {
         let event = Event::Restarted { node: "a3".into(), pid: 42 };
-        let json = serde_json::to_string(&Line { at_s: 1.25, event: &event }).unwrap();
-        assert_eq!(json, r#"{"at_s":1.25,"event":"restarted","node":"a3","pid":42}"#);
+        let json = serde_json::to_string(&Line { time: 9.5, at_s: 1.25, event }).unwrap();
+        assert_eq!(json, r#"{"time":9.5,"at_s":1.25,"event":"restarted","node":"a3","pid":42}"#);
+    }
+
+    #[test]
+    fn a_new_start_keeps_the_earlier_events() {
+        let path = std::env::current_exe().unwrap().with_extension(format!("{}.jsonl", std::process::id()));
+        for _ in 0..2 {
+            Timeline::begin(&path, Verbosity::Rounds).unwrap().record(&Event::NoLeader);
+        }
+        let text = std::fs::read_to_string(&path).unwrap();
+        std::fs::remove_file(path).unwrap();
+        assert_eq!(text.matches("no_leader").count(), 2, "{text}");
     }
 }

@@ -93,10 +93,12 @@ impl Supervisor {
         send(self.child.id(), signal);
     }
 
-    /// Whether the timeline has this event; with `node`, for that node.
+    /// Whether the latest run in the timeline has this event; with `node`, for that node.
     fn has_event(&self, event: &str, node: Option<&str>) -> Option<()> {
         let lines = std::fs::read_to_string(self.data_dir.join("timeline.jsonl")).unwrap_or_default();
-        let lines = lines.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+        let start = lines.rfind(r#""event":"started""#).and_then(|at| lines[..at].rfind('\n')).unwrap_or(0);
+        let lines =
+            lines[start..].lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
         let mut fitting =
             lines.filter(|line| line["event"] == event && node.is_none_or(|node| line["node"] == node));
         fitting.next().map(|_| ())

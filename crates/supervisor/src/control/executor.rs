@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use synod_protocol::NodeId;
+use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::message::Status;
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::time::timeout;
@@ -26,7 +27,7 @@ use crate::fault::{Fault, names, names_with_verb};
 use crate::local_cluster::{LocalCluster, ProcessStat};
 use crate::network::{Guests, Partition};
 use crate::supervision::{ClusterState, Hold, MemberTracker, Supervisor, Tolerance, serves};
-use crate::timeline::Event;
+use crate::timeline::{Action, Event, wall_clock};
 
 /// How long to wait for a leader to be elected, when the user has typed the name `leader`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,8 +96,7 @@ impl<'a> Executor<'a> {
         let _fault_lock = self.prepare(&request).await?;
         let cluster = format!("cluster {:?} in {}", self.local.cluster.name, self.local.data_dir.display());
 
-        let mut details = String::new();
-        let done = match &request {
+        let (action, nodes) = match &request {
             Request::Ps => {
                 let tolerance = Tolerance::ask(self.supervisor).await;
                 return Ok(format!("{}{tolerance}", process_table(&self.supervisor.state(), self.local)));
@@ -107,26 +107,38 @@ impl<'a> Executor<'a> {
                 return Ok(cluster);
             }
             Request::Place(name) => return self.place(name, sender).await,
-            Request::Kill(names) => self.kill(&self.resolve(names).await?).await,
+            Request::Kill(names) => (Action::Kill, self.resolve(names).await?),
             Request::Start(names) => {
-                self.start(&self.resolve_held(&self.expand_all(names, is_paused), Hold::Killed).await?)
-                    .await?
+                (Action::Start, self.resolve_held(&self.expand_all(names, is_paused), Hold::Killed).await?)
             }
-            Request::Restart(names) => self.restart(&self.resolve(names).await?).await?,
+            Request::Restart(names) => (Action::Restart, self.resolve(names).await?),
             Request::Pause(names) => {
-                self.pause(&self.resolve(&self.expand_all(names, stays_down)).await?).await?
+                (Action::Pause, self.resolve(&self.expand_all(names, stays_down)).await?)
             }
             Request::Resume(names) => {
-                self.resume(&self.resolve_held(&self.expand_all(names, stays_down), Hold::Paused).await?)
-                    .await?
+                (Action::Resume, self.resolve_held(&self.expand_all(names, stays_down), Hold::Paused).await?)
             }
-            Request::Cut(names) => {
-                let done = self.cut(&self.resolve(names).await?)?;
+            Request::Cut(names) => (Action::Cut, self.resolve(names).await?),
+            Request::Corrupt(victim) => (Action::Corrupt, vec![self.resolve_victim(victim).await?]),
+            Request::Wipe(victim) => (Action::Wipe, vec![self.resolve_victim(victim).await?]),
+            Request::Heal => (Action::Heal, Vec::new()),
+        };
+
+        let began = wall_clock();
+        let mut details = String::new();
+        let done = match action {
+            Action::Kill => self.kill(&nodes).await,
+            Action::Start => self.start(&nodes).await?,
+            Action::Restart => self.restart(&nodes).await?,
+            Action::Pause => self.pause(&nodes).await?,
+            Action::Resume => self.resume(&nodes).await?,
+            Action::Cut => {
+                let done = self.cut(&nodes)?;
                 details = self.describe_sides();
                 done
             }
-            Request::Corrupt(victim) => {
-                let node = self.resolve_victim(victim).await?;
+            Action::Corrupt => {
+                let node = nodes[0];
                 let target = Target::wait_for(node, &self.local.data_dir_of(node)).await?;
                 let members = self.supervisor.state().members();
                 let survey = Survey::take(members).await;
@@ -134,23 +146,26 @@ impl<'a> Executor<'a> {
                 details = self.corruptions.lock().await.corrupt(node, target, &survey, is_down)?;
                 format!("{node} has a corrupt file")
             }
-            Request::Wipe(victim) => {
-                let node = self.resolve_victim(victim).await?;
-                details = self.wipe(node).await?;
-                format!("{node} is restarted without its data")
+            Action::Wipe => {
+                details = self.wipe(nodes[0]).await?;
+                format!("{} is restarted without its data", nodes[0])
             }
-            Request::Heal => self.heal(),
+            Action::Heal => self.heal(),
         };
 
         // Add to the reply how many more failures the cluster tolerates. After `corrupt`, leave
         // that number out. It would be too high, because the corrupt data counts as intact until
         // the process has detected the corruption.
-        let what = if matches!(request, Request::Corrupt(_)) {
-            done
-        } else {
-            format!("{done}; {}", Tolerance::ask(self.supervisor).await)
-        };
-        self.supervisor.record(&Event::ByHand { what: what.clone() });
+        let tolerance = Tolerance::ask(self.supervisor).await;
+        let what = if action == Action::Corrupt { done } else { format!("{done}; {tolerance}") };
+        self.supervisor.record(&Event::ByHand {
+            what: what.clone(),
+            action,
+            nodes: nodes.iter().map(NodeId::to_string).collect(),
+            began,
+            voters: tolerance.voters(),
+            quorum: tolerance.has_quorum(),
+        });
 
         Ok(format!("{what} ({cluster}){details}"))
     }
@@ -365,15 +380,22 @@ impl<'a> Executor<'a> {
         }
         self.start(&[node]).await?;
 
-        Ok(if matches!(node, NodeId::Acceptor(_)) {
-            format!(
-                "\n  {node} has forgotten its promises, so it doesn't vote\n  to admit its empty disk: synod admin change --replace {node}"
-            )
+        if !matches!(node, NodeId::Acceptor(_)) {
+            return Ok(format!(
+                "\n  {node} fetches the keys from the acceptors' log or from another learner\n  to watch that: synod status"
+            ));
+        }
+
+        let next = if Tolerance::of(&self.supervisor.state()).has_quorum() {
+            format!("to admit its empty disk: synod admin change --replace {node}")
         } else {
             format!(
-                "\n  {node} fetches the keys from the acceptors' log or from another learner\n  to watch that: synod status"
+                "an empty disk can't be admitted without a quorum: bring back the other acceptors, and see \
+                 `synod status`\n  if too many of them have lost their data, {}",
+                Remedy::Recover.worded(Deployment::Daemons)
             )
-        })
+        };
+        Ok(format!("\n  {node} has forgotten its promises, so it doesn't vote\n  {next}"))
     }
 
     /// Finds the current leader by querying the proposers that aren't paused. The supervisor's

@@ -29,7 +29,9 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two searches.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
 
+// A doc comment would replace the help of the commands that have these flags.
 #[derive(Debug, Args)]
+#[expect(missing_docs)]
 pub struct WhichSupervisor {
     /// The supervisor's data directory [default: that of the cluster that `synod` would use]
     #[arg(long, value_name = "DIR")]
@@ -41,7 +43,7 @@ pub struct WhichSupervisor {
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "cluster")]
     endpoints: Option<String>,
     /// The running supervisor's --only, if it has one
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", value_parser = synod_console::flags::id("apl"))]
     only: Option<u16>,
 }
 
@@ -87,6 +89,26 @@ impl WhichSupervisor {
             Lookup::Running { stream, .. } => Ok(stream),
             Lookup::Absent { message, .. } => bail!(message),
         }
+    }
+
+    /// The timeline of the selected supervisor, which may have stopped. `None` if no supervisor has
+    /// run that cluster.
+    ///
+    /// # Errors
+    /// If several supervisors are found, or none although the user has selected one with a flag.
+    pub async fn timeline(&self) -> Result<Option<PathBuf>> {
+        let data_dir = match self.find().await? {
+            Lookup::Running { data_dir, .. } => data_dir,
+            Lookup::Absent { data_dirs, message } => match &data_dirs[..] {
+                [] if self.has_flag() => bail!("found no timeline, and {message}"),
+                [] => return Ok(None),
+                [data_dir] => data_dir.clone(),
+                several => bail!(
+                    "several directories have a timeline: {several:?}\nhint: choose one with --data-dir"
+                ),
+            },
+        };
+        Ok(Some(data_dir.join("timeline.jsonl")))
     }
 
     /// Whether the user has selected the cluster with a flag, which overrides the environment

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::chaos::Chaos;
 use super::{Fault, inject, names, names_with_verb};
 use crate::supervision::{ClusterState, Supervisor, Tolerance, serves};
+use crate::timeline::Action;
 
 /// Timeout for the election of the next leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,6 +41,10 @@ impl fmt::Display for Kill {
 }
 
 impl Fault for Kill {
+    fn action(&self) -> Option<(Action, &[NodeId])> {
+        Some((Action::Kill, &self.nodes))
+    }
+
     fn begin(&mut self) -> LocalBoxFuture<'_, ()> {
         join_all(self.nodes.iter().map(|node| self.supervisor.kill(*node))).map(drop).boxed_local()
     }

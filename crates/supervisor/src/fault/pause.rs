@@ -8,6 +8,7 @@ use synod_protocol::NodeId;
 
 use super::{Fault, names_with_verb};
 use crate::supervision::Supervisor;
+use crate::timeline::Action;
 
 /// Pauses these processes at once.
 #[derive(Debug)]
@@ -38,6 +39,10 @@ impl fmt::Display for Pause {
 }
 
 impl Fault for Pause {
+    fn action(&self) -> Option<(Action, &[NodeId])> {
+        Some((Action::Pause, &self.nodes))
+    }
+
     fn begin(&mut self) -> LocalBoxFuture<'_, ()> {
         self.set(true)
     }

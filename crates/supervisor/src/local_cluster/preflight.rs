@@ -1,5 +1,5 @@
 //! The checks that run before a local cluster is started from an existing cluster file. They cover
-//! the hosts in the file, the executables, the ports and the data directory.
+//! the hosts in the file, the certificates, the executables, the ports and the data directory.
 //!
 //! Every error says what is wrong, that nothing was started, and what to do.
 
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use synod_console::cluster::{self, ClusterFileError};
+use synod_operator::certificates;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, is_loopback};
 
@@ -36,6 +37,9 @@ pub enum LayoutError {
         /// The nodes on other hosts, followed by "is" or "are".
         nodes: String,
     },
+    /// A certificate is missing or unusable.
+    #[error("nothing was started: {0}")]
+    Certificate(String),
     /// Executables are missing.
     #[error(
         "{missing} not in {}; nothing was started\n\
@@ -95,6 +99,11 @@ impl LocalCluster {
         if !nodes.is_empty() && (only.is_none() || cluster.protection == Protection::OwnHost) {
             let verb = if nodes.len() == 1 { "is" } else { "are" };
             return Err(LayoutError::Remote { path, nodes: format!("{} {verb}", nodes.join(", ")) });
+        }
+
+        // With `only`, this host needn't have the other hosts' certificates.
+        if only.is_none() {
+            certificates::check_all(&cluster).map_err(|error| LayoutError::Certificate(error.to_string()))?;
         }
 
         let (cluster_file, data_dir) = (absolute(cluster_file), absolute(data_dir));

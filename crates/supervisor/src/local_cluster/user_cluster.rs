@@ -5,9 +5,9 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
-use synod_console::local_cluster;
+use anyhow::{Context, Result, ensure};
 use synod_console::local_cluster::FILE;
+use synod_console::{cluster, local_cluster};
 
 use super::cluster_file::{EXAMPLE, copy_on_free_ports, write_cluster_file};
 use super::ports::Ports;
@@ -31,8 +31,9 @@ impl UserCluster {
     /// cluster of `up --dev`.
     ///
     /// # Errors
-    /// If the cluster is already running, or its directory can't be written.
-    pub fn open(directory: Option<PathBuf>, is_dev: bool) -> Result<UserCluster> {
+    /// If the cluster is already running, has another number of `acceptors`, or its directory
+    /// can't be written.
+    pub fn open(directory: Option<PathBuf>, is_dev: bool, acceptors: Option<u16>) -> Result<UserCluster> {
         let advice = "nothing was started\nhint: choose a directory with --data-dir";
         let directory = directory.or_else(|| local_cluster::directory(is_dev));
         let directory = directory
@@ -52,28 +53,51 @@ impl UserCluster {
         let file = directory.join(FILE);
         let mut ports = Ports::default();
         if !file.exists() {
-            let text = if is_dev {
-                dev_cluster_file(&mut ports)?
+            let text = if is_dev || acceptors.is_some() {
+                generate(&mut ports, is_dev, acceptors.unwrap_or(1))?
             } else {
                 copy_on_free_ports(Path::new(EXAMPLE), &mut ports)?
             };
             write_cluster_file(&text, &directory)?;
+        } else if let Some(wanted) = acceptors {
+            let found = cluster::read(&file, &[])?.0.acceptors.len();
+            ensure!(
+                found == usize::from(wanted),
+                "the number of acceptors of the cluster in {shown} is {found}, not {wanted}; nothing was started\n\
+                 hint: for a new cluster of that size, add a new directory, such as --data-dir cluster-{wanted}"
+            );
         }
         Ok(UserCluster { directory, file, _lock: claim, _ports: ports })
     }
 }
 
-/// A cluster file with one process of each role. Its ports are random, so that tests can start many
-/// such clusters.
-fn dev_cluster_file(ports: &mut Ports) -> Result<String> {
-    let tables = ports.member_tables((1, 1, 1))?;
-    Ok(format!(
-        "name = \"dev\"\n\
+/// A cluster file with this many acceptors. Its ports are random, so that many such clusters can
+/// run at once.
+fn generate(ports: &mut Ports, is_dev: bool, acceptors: u16) -> Result<String> {
+    let (name, others) = if is_dev { ("dev", 1) } else { ("local", 3) };
+    let tables = ports.member_tables((acceptors, others, others))?;
+    let mut text = format!(
+        "name = \"{name}\"\n\
          # For etcd's clients:\n\
          # gateways = [\"127.0.0.1:2379\"]\n\n\
-         {tables}\n\
-         # For a quick start: a new acceptor fills one segment with zeros before it votes.\n\
-         [tuning]\n\
-         segment_bytes = 1048576\n"
-    ))
+         {tables}"
+    );
+    if is_dev {
+        text += "\n# For a quick start: a new acceptor fills one segment with zeros before it votes.\n\
+                 [tuning]\n\
+                 segment_bytes = 1048576\n";
+    }
+    Ok(text)
+}
+
+#[test]
+fn a_cluster_has_the_acceptors_that_were_asked_for_and_keeps_them() {
+    let directory = std::env::current_exe().unwrap().with_extension(format!("sized-{}", std::process::id()));
+    let open = |acceptors| {
+        let opened = UserCluster::open(Some(directory.clone()), false, acceptors)?;
+        anyhow::Ok(cluster::read(&opened.file, &[])?.0.acceptors.len())
+    };
+    assert_eq!([Some(7), Some(7), None].map(|acceptors| open(acceptors).unwrap()), [7; 3]);
+    assert!(open(Some(3)).unwrap_err().to_string().contains("is 7, not 3"));
+    std::fs::remove_dir_all(directory).unwrap();
 }

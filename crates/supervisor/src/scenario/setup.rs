@@ -46,7 +46,9 @@ impl Scenario {
         let mut ports = Ports::default();
         let text = copy_on_new_ports(&self.cluster, &mut ports)?;
         let file = write_cluster_file(&text, &self.data_dir)?;
-        let local = LocalCluster::check(&file, self.bin_dir.clone(), &self.data_dir, None)?;
+        let local = LocalCluster::check(&file, self.bin_dir.clone(), &self.data_dir, None)
+            // The directory has only that file, and would prevent the next attempt.
+            .inspect_err(|_| drop(std::fs::remove_dir_all(&self.data_dir)))?;
         local.needs_formation().context("cannot mark the cluster as new")?;
         ports.keep_until_exit();
 
@@ -115,6 +117,11 @@ mod tests {
 
         let original = synod_protocol::Cluster::parse(&text, &[]).unwrap();
         assert!(clusters.iter().all(|it| !it.nodes().eq(original.nodes())), "a run has the file's ports");
+
+        fs::write(&file, format!("tls = 'keys'\n{text}")).unwrap();
+        let scenario = Scenario { cluster: file, data_dir: dir.join("three"), bin_dir: dir.clone(), seed: 1 };
+        let error = scenario.prepare().unwrap_err().to_string();
+        assert!(error.starts_with("nothing was started") && !scenario.data_dir.exists(), "{error}");
         fs::remove_dir_all(dir).unwrap();
     }
 }

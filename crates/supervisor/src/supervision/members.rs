@@ -83,7 +83,7 @@ impl MemberTracker {
             keep_own_addresses(&mut members.proposers, &state);
             keep_own_addresses(&mut members.learners, &state);
         }
-        self.supervisor.set_members(members);
+        self.supervisor.set_members(members, found.rosters.now.disks.clone());
     }
 }
 

@@ -40,8 +40,10 @@ pub(crate) async fn announce(supervisor: Supervisor, local: LocalCluster, synod:
 
         // Give the remaining processes some time. After the timeout, the message below names those
         // that are missing.
-        let _or_some_are_missing =
-            timeout(2 * GRACE, supervisor.wait_for(|state| state.down().is_empty().then_some(()))).await;
+        let is_complete = |state: &ClusterState| {
+            (state.follows_members() && state.has_polled_all() && state.down().is_empty()).then_some(())
+        };
+        let _ = timeout(2 * GRACE, supervisor.wait_for(is_complete)).await;
         let down = Vec::from_iter(serving().await.iter().map(NodeId::to_string));
         if !down.is_empty() {
             println!(
@@ -49,7 +51,9 @@ pub(crate) async fn announce(supervisor: Supervisor, local: LocalCluster, synod:
                 down.join(", ")
             );
         }
-        println!("ready: {synod} put greeting hello");
+
+        let members = supervisor.state().members();
+        println!("{}", ready_lines(&local.cluster, &members, &synod));
         supervisor.set_ready();
     };
 
@@ -57,13 +61,15 @@ pub(crate) async fn announce(supervisor: Supervisor, local: LocalCluster, synod:
         let mut reported = Finding::default();
         loop {
             let found = supervisor
-                .wait_for(|state| Some(Finding::of(&state.statuses)).filter(|found| *found != reported))
+                .wait_for(|state| {
+                    Some(Finding::of(&state.member_statuses())).filter(|found| *found != reported)
+                })
                 .await;
 
             // Report only a finding that persists.
             sleep(GRACE).await;
             let state = supervisor.state();
-            if found != Finding::of(&state.statuses) {
+            if found != Finding::of(&state.member_statuses()) {
                 continue;
             }
             if found.adds_to(&reported)
@@ -76,6 +82,40 @@ pub(crate) async fn announce(supervisor: Supervisor, local: LocalCluster, synod:
         }
     };
     tokio::join!(ready, report_losses);
+}
+
+/// The `ready` line. If the cluster file lists other processes than the cluster's `members`, the
+/// line says so and a warning precedes it, because editing the file changes no members.
+fn ready_lines(file: &Cluster, members: &Cluster, synod: &str) -> String {
+    let ready = format!("ready: {synod} put greeting hello");
+    let only_in = |one: &Cluster, other: &Cluster| {
+        Vec::from_iter(one.nodes().map(|(node, _)| node).filter(|node| other.address(*node).is_none()))
+    };
+    let (added, unlisted) = (only_in(file, members), only_in(members, file));
+    if added.is_empty() && unlisted.is_empty() {
+        return ready;
+    }
+
+    let names = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(", ");
+    let mut text = String::new();
+    if !added.is_empty() {
+        let address = |node: &NodeId| format!("{node}@{}", file.address(*node).unwrap_or_default());
+        text += &format!(
+            "warning: the cluster file lists processes that are not members of the cluster: {}\n\
+             hint: to add new members, run `{synod} admin change --add {}`\n",
+            names(&added),
+            Vec::from_iter(added.iter().map(address)).join(",")
+        );
+    }
+    if !unlisted.is_empty() {
+        text += &format!(
+            "warning: the cluster has members that its file doesn't list, which are not started here: {}\n\
+             hint: `{synod} admin members --toml` prints a current file, and `admin change --remove` \
+             removes members\n",
+            names(&unlisted)
+        );
+    }
+    format!("{text}{ready}  # the members differ from the file; acceptors: {}", members.acceptors.len())
 }
 
 /// The evidence of data loss in the latest status replies.
@@ -143,15 +183,23 @@ fn advice(
              supervisor, remove {dir}, and start it again to get a new, empty cluster"
         ));
     } else if !has_quorum && !is_serving {
-        format!("the directories of {names} are empty, so no quorum is left")
+        format!("the data of {names} is lost, so no quorum is left")
     } else if members.learners.keys().all(|id| lost.contains(&(*id).into())) {
         "every learner is missing keys that are no longer in the acceptors' log".into()
     } else {
         let flags = Vec::from_iter(empty.iter().map(|id| format!("--replace {id}"))).join(" ");
+        let condition = if is_serving {
+            String::new()
+        } else {
+            format!(
+                " once the cluster serves again. If too many other acceptors have lost their data, use \
+                 `{synod} admin recover` instead"
+            )
+        };
         return (!empty.is_empty()).then(|| {
             format!(
                 "{names}: the data directory is empty, so the acceptor has lost its votes and can't vote\n\
-             hint: admit the empty disk with `{synod} admin change {flags}`"
+             hint: admit the empty disk with `{synod} admin change {flags}`{condition}"
             )
         });
     };
@@ -191,6 +239,16 @@ mod tests {
             })
         });
         Finding::of(&(1..).map(|id| AcceptorId(id).into()).zip(statuses).collect())
+    }
+
+    #[test]
+    fn the_ready_line_says_if_the_file_and_the_members_differ() {
+        let [three, five] = [3, 5].map(|acceptors| Cluster::example((acceptors, 1, 1), ""));
+        assert_eq!(ready_lines(&three, &three, "synod"), "ready: synod put greeting hello");
+
+        let grown = ready_lines(&five, &three, "synod");
+        assert!(grown.contains("--add a4@127.0.0.1:7104,a5@") && grown.ends_with("acceptors: 3"), "{grown}");
+        assert!(ready_lines(&three, &five, "synod").contains("not started here: a4, a5"));
     }
 
     #[test]

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use synod_console::{Shutdown, println};
-use synod_protocol::message::{LearnerStatus, Status};
-use synod_protocol::{Ballot, Cluster, LearnerId, NodeId};
+use synod_protocol::message::{Formation, LearnerStatus, Status};
+use synod_protocol::{AcceptorId, Ballot, Cluster, DiskId, LearnerId, NodeId};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
@@ -66,9 +66,9 @@ pub struct ClusterState {
     /// Whether the supervisor may poll less often while the cluster is healthy. `up` sets this.
     /// Runs that inject random faults don't, because they need fresh statuses.
     may_idle: bool,
-    /// Whether `members` was reported by the cluster, rather than just read from the cluster file.
-    /// Only then does the supervisor stop restarting failed processes that aren't in `members`.
-    follows_members: bool,
+    /// The acceptors' disks in the roster. `None` while `members` is only read from the cluster
+    /// file. Until then, the supervisor also restarts failed processes that aren't in `members`.
+    disks: Option<BTreeMap<AcceptorId, DiskId>>,
     /// The members: those of the cluster file, until the cluster reports others.
     members: watch::Sender<Cluster>,
     /// The nodes whose first poll has ended, with or without an answer.
@@ -89,6 +89,25 @@ pub struct ClusterState {
 impl ClusterState {
     pub(crate) fn members(&self) -> Cluster {
         self.members.borrow().clone()
+    }
+
+    /// Whether the members were reported by the cluster, rather than read from the cluster file.
+    pub(super) fn follows_members(&self) -> bool {
+        self.disks.is_some()
+    }
+
+    /// The latest statuses, in which an acceptor counts as empty if its disk isn't the one in the
+    /// roster. A replacement that has failed leaves such a disk, whose votes don't count.
+    pub(super) fn member_statuses(&self) -> BTreeMap<NodeId, Status> {
+        let mut statuses = self.statuses.clone();
+        for (id, member) in self.disks.iter().flatten() {
+            if let Some(Status::Acceptor(status)) = statuses.get_mut(&(*id).into())
+                && matches!(status.formation, Formation::Open { disk, .. } if disk != *member)
+            {
+                status.formation = Formation::Empty;
+            }
+        }
+        statuses
     }
 
     /// Whether `node` is a current member that this supervisor runs. The addresses must match too,
@@ -206,7 +225,7 @@ impl ClusterState {
     }
 
     fn on_time(&mut self, now: Instant) {
-        if self.follows_members {
+        if self.follows_members() {
             self.retire_former_members();
         }
         self.fleet.start_due(now);
@@ -258,7 +277,7 @@ impl Supervisor {
             highest_ballot: None,
             elections: 0,
             may_idle: false,
-            follows_members: false,
+            disks: None,
             members,
             polled: BTreeSet::new(),
             partition: watch::Sender::default(),
@@ -324,15 +343,16 @@ impl Supervisor {
 
     /// Replaces the list of members that the supervisor polls and counts. Records a notice if
     /// members were added or removed.
-    pub(super) fn set_members(&self, members: Cluster) {
+    pub(super) fn set_members(&self, members: Cluster, disks: BTreeMap<AcceptorId, DiskId>) {
         let names = |cluster: &Cluster| Vec::from_iter(cluster.nodes().map(|(node, _)| node.to_string()));
         let present = names(&members);
-        self.state().follows_members = true;
+        self.state().disks = Some(disks);
         let before = self.state().members.send_replace(members);
         if names(&before) != present {
             self.record(&Event::Members { members: present });
             self.wake.notify_one();
         }
+        self.changes.send_replace(());
     }
 
     /// Waits until `condition` returns a value.

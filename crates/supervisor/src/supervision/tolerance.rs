@@ -58,8 +58,8 @@ impl Tolerance {
         }
 
         let running = nodes().filter(|node| !state.is_supervised(*node) || state.fleet.is_up(*node));
-        let answers =
-            running.filter_map(|node| Some((node, Ok(state.statuses.get(&node)?.clone())))).collect();
+        let mut statuses = state.member_statuses();
+        let answers = running.filter_map(|node| Some((node, Ok(statuses.remove(&node)?)))).collect();
         Tolerance {
             quorums: members.quorums.clone(),
             assessment: Assessment::of(&Facts::new(members, answers, reports)),
@@ -70,6 +70,16 @@ impl Tolerance {
     /// acceptors.
     pub(crate) fn counts_on(&self, node: NodeId) -> bool {
         self.assessment.active.contains(&node)
+    }
+
+    /// The number of acceptors that vote.
+    pub(crate) fn voters(&self) -> usize {
+        self.quorums.acceptors().filter(|id| self.counts_on((*id).into())).count()
+    }
+
+    /// Whether the acceptors that vote are a quorum of both phases.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.voters() >= self.quorums.phase1().max(self.quorums.phase2())
     }
 
     /// Whether the cluster answers requests. This is true even if the storage quota is reached,
@@ -83,7 +93,7 @@ impl fmt::Display for Tolerance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Tolerance { quorums, assessment } = self;
         let needed = quorums.phase1().max(quorums.phase2());
-        let voters = quorums.acceptors().filter(|id| self.counts_on((*id).into())).count();
+        let voters = self.voters();
         if !assessment.sides.is_empty() {
             f.write_str("on the side with most acceptors, ")?;
         }
