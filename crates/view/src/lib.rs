@@ -17,6 +17,8 @@ pub mod live;
 #[cfg(not(target_family = "wasm"))]
 pub mod page;
 pub mod play;
+#[cfg(all(unix, feature = "live"))]
+pub mod plot;
 #[cfg(not(target_family = "wasm"))]
 pub mod server;
 pub mod trace;

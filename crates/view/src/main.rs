@@ -51,6 +51,9 @@ enum Command {
         #[command(flatten)]
         port: Port,
     },
+    /// Draw a workload's throughput and latency as an SVG, with the supervisor's faults
+    #[cfg(all(unix, feature = "live"))]
+    Plot(synod_view::plot::Plot),
     /// Export the lessons and the sandbox as a static website
     Site {
         /// The output directory
@@ -87,10 +90,16 @@ struct Port {
 }
 
 fn main() -> ExitCode {
-    let flags = Flags::parse();
+    let flags: Flags = synod_console::flags::parse();
     // For the judge, 1 means a broken rule.
     let failure = if matches!(flags.command, Command::Judge { .. }) { 2 } else { 1 };
-    if !matches!(flags.command, Command::Judge { .. } | Command::Site { .. } | Command::Template { .. }) {
+    let serves = match flags.command {
+        #[cfg(all(unix, feature = "live"))]
+        Command::Plot(_) => false,
+        Command::Judge { .. } | Command::Site { .. } | Command::Template { .. } => false,
+        _ => true,
+    };
+    if serves {
         // The page is served whether or not somebody reads the messages.
         log::detach();
         log::detach_stdout();
@@ -130,6 +139,8 @@ async fn run(Flags { command, lessons }: Flags) -> Result<u8> {
                 .with_context(|| format!("can't remove the demo's data in {}", layout.data_dir.display()))?;
             ended?;
         }
+        #[cfg(all(unix, feature = "live"))]
+        Command::Plot(plot) => plot.run().await?,
         Command::Site { dir, wasm } => {
             contents.write(&dir, wasm)?;
             println!(

@@ -103,7 +103,9 @@ fn top(name: &str, addresses: &[String]) -> PathBuf {
     // The README's build. With hard links, the supervisor takes this `target` for its own.
     std::fs::create_dir(folder.join("target/quick")).unwrap();
     std::fs::write(folder.join("target/CACHEDIR.TAG"), "").unwrap();
-    for program in ["synod", "synod-acceptor", "synod-proposer", "synod-learner", "synod-supervisor"] {
+    for program in
+        ["synod", "synod-acceptor", "synod-proposer", "synod-learner", "synod-supervisor", "synod-view"]
+    {
         std::fs::hard_link(bin_dir().join(program), folder.join("target/quick").join(program)).unwrap();
     }
 
