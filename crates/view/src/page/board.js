@@ -127,7 +127,7 @@ function Table({ picture, place, aside }) {
   const { race, slots, lanes } = picture, { y, row } = place, { of } = colours(picture.ballots);
   const acceptors = lanes.filter(lane => lane.group === "acceptors"), learners = lanes.filter(lane => lane.group === "learners");
   const part = 100 / slots.length, left = i => `calc(12px + (100% - 20px) * ${(i * part) / 100})`, wide = `calc((100% - 20px) * ${part / 100} - 6px)`;
-  const high = Math.min(40, row - 6), above = lane => y[lane.id] - row / 2;
+  const high = Math.max(27, Math.min(40, row - 6)), above = lane => y[lane.id] - row / 2;
   return html`<div class="table">
     <div class="race" style=${`max-height:${above(acceptors[0]) - 46}px;overflow:auto`}>${race ? html`<${Race} picture=${picture} />` : aside}</div>
     <div class="group" style=${`left:14px;top:${above(acceptors[0]) - 33}px`}><b>Accepted, on their disks</b></div>
@@ -136,7 +136,7 @@ function Table({ picture, place, aside }) {
     ${[...acceptors, ...learners].flatMap(lane => lane.cells.map((cell, i) => {
       const colour = paint(cell, of);
       return html`<div class=${cell ? "cell" : "cell none"} style=${`${colour}left:${left(i)};top:${y[lane.id] - high / 2}px;width:${wide};height:${high}px`}>
-        ${cell && html`${cell.value}${high > 26 && html`<small>${cell.ballot ?? "learned"}</small>`}`}</div>`;
+        ${cell && html`${cell.value}<small>${cell.ballot ?? "learned"}</small>`}</div>`;
     }))}
   </div>`;
 }
