@@ -124,8 +124,8 @@ impl MetricsPage {
 
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         let cpu = cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9;
-        let pages = StatM::from_file("/proc/self/statm").map_or(0, |memory| memory.resident);
-        let resident = pages * rustix::param::page_size() as u64;
+        let memory = StatM::from_file("/proc/self/statm").ok();
+        let bytes = |pages: Option<u64>| (pages.unwrap_or(0) * rustix::param::page_size() as u64) as f64;
         let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         let max_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
 
@@ -136,7 +136,9 @@ impl MetricsPage {
         .value(started);
         self.counter("process_cpu_seconds_total", "CPU time used by the process, in seconds").value(cpu);
         self.gauge("process_resident_memory_bytes", "Resident memory of the process, in bytes")
-            .value(resident as f64);
+            .value(bytes(memory.map(|it| it.resident)));
+        self.gauge("process_virtual_memory_bytes", "Virtual memory of the process, in bytes")
+            .value(bytes(memory.map(|it| it.size)));
         self.gauge("process_open_fds", "Number of open file descriptors, including connections")
             .value(files as f64);
         self.gauge("process_max_fds", "Maximum number of open file descriptors").value(max_files as f64);

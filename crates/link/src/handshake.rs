@@ -8,6 +8,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use synod_protocol::cluster::Protection;
+use synod_protocol::member_key::{PublicFacts, Trailer};
+use synod_protocol::rights::Actor;
+use synod_protocol::transport::handshake::{self, Greeting, HandshakeRefusal, Hello, Members, StopOrder};
+use synod_protocol::wire::{self, WireError};
+use synod_protocol::{ClientId, Cluster, Introduction, NodeId, Profile};
+use tokio::net::TcpStream;
+
 use crate::connection::{FrameReader, Link};
 use crate::error::{HttpReply, LinkError, UnlistedHost};
 use crate::evidence::Evidence;
@@ -16,13 +24,7 @@ use crate::outbox::Outbox;
 use crate::socket::{Detached, Socket};
 use crate::stream::{self, ByteStream, Outgoing, Reader};
 use crate::tls::{self, Credentials, Mismatch, certified_name, credentials, gateway_credentials, holder};
-use synod_protocol::cluster::Protection;
-use synod_protocol::member_key::{PublicFacts, Trailer};
-use synod_protocol::rights::Actor;
-use synod_protocol::transport::handshake::{self, Greeting, HandshakeRefusal, Hello, Members, StopOrder};
-use synod_protocol::wire::{self, WireError};
-use synod_protocol::{ClientId, Cluster, Introduction, NodeId, Profile};
-use tokio::net::TcpStream;
+use crate::traffic::Traffic;
 use tokio_util::codec::LengthDelimitedCodecError;
 
 /// How an HTTP request for metrics begins.
@@ -450,6 +452,10 @@ impl PendingLink {
         // up to `chunk_bytes`.
         let cap = if matches!(hello.from, NodeId::Client(_)) { wire::CAP_CLIENT } else { wire::CAP_PEER };
         self.reader.set_max_frame_bytes(cap);
+
+        let traffic = Traffic::of(hello.from);
+        self.reader.count_in(traffic.clone());
+        self.outbox.count_in(traffic);
         Link { hello, user: self.user, reader: self.reader, outbox: self.outbox }
     }
 

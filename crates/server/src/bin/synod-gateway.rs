@@ -88,7 +88,7 @@ fn main() -> ExitCode {
     if let Some(arguments) = etcd_program::etcd_arguments(std::env::args()) {
         return etcd_program::main("synod-gateway", &arguments);
     }
-    let flags = Flags::parse();
+    let flags: Flags = synod_console::flags::parse();
     match flags.command {
         None => synod_daemon::begin_gateway_log(),
         // An import follows etcd for days, whether or not somebody reads its progress.

@@ -6,6 +6,9 @@ import { caption, colours, Lanes, layout } from "./draw.js";
 /** Text with `**bold**` parts, and with code between backticks. */
 export const rich = text => text.split("`").map((piece, k) => (k % 2 ? html`<code>${piece}</code>` : piece.split("**").map((part, i) => (i % 2 ? html`<b>${part}</b>` : part))));
 
+/** An error. It stays in sight, however far the page is scrolled. */
+export const Trouble = ({ text }) => text && html`<p class="trouble" role="alert">${rich(text.trim())}</p>`;
+
 /** A box for an element, and that element's width. */
 export function useWidth() {
   const box = useRef(null), [width, setWidth] = useState(0);
@@ -25,7 +28,7 @@ export function useWidth() {
 export function Board({ picture, hot, pulses, act, aside, height }) {
   const [box, width] = useWidth(), isWide = width >= 1100, hasDoors = width >= 760;
   const heads = hasDoors ? 224 : 74, side = isWide ? 264 : 0, waiting = picture.letters.filter(letter => letter.end === null);
-  const place = layout(picture.lanes, hasDoors || !act ? height : 0, 33, hasDoors ? waiting : []), keyed = useRef(false);
+  const place = layout(picture.lanes, hasDoors || !act ? height : 0, hasDoors ? 29 : 33, hasDoors ? waiting : []), keyed = useRef(false);
   // A message that has arrived takes the focus with it: give it to the next one.
   useEffect(() => {
     if (keyed.current && document.activeElement === document.body) (box.current.querySelector("[data-move]") ?? document.querySelector("#next"))?.focus({ preventScroll: true });
@@ -124,7 +127,7 @@ function Table({ picture, place, aside }) {
   const { race, slots, lanes } = picture, { y, row } = place, { of } = colours(picture.ballots);
   const acceptors = lanes.filter(lane => lane.group === "acceptors"), learners = lanes.filter(lane => lane.group === "learners");
   const part = 100 / slots.length, left = i => `calc(12px + (100% - 20px) * ${(i * part) / 100})`, wide = `calc((100% - 20px) * ${part / 100} - 6px)`;
-  const high = Math.min(40, row - 6), above = lane => y[lane.id] - row / 2;
+  const high = Math.max(27, Math.min(40, row - 6)), above = lane => y[lane.id] - row / 2;
   return html`<div class="table">
     <div class="race" style=${`max-height:${above(acceptors[0]) - 46}px;overflow:auto`}>${race ? html`<${Race} picture=${picture} />` : aside}</div>
     <div class="group" style=${`left:14px;top:${above(acceptors[0]) - 33}px`}><b>Accepted, on their disks</b></div>
@@ -133,7 +136,7 @@ function Table({ picture, place, aside }) {
     ${[...acceptors, ...learners].flatMap(lane => lane.cells.map((cell, i) => {
       const colour = paint(cell, of);
       return html`<div class=${cell ? "cell" : "cell none"} style=${`${colour}left:${left(i)};top:${y[lane.id] - high / 2}px;width:${wide};height:${high}px`}>
-        ${cell && html`${cell.value}${high > 26 && html`<small>${cell.ballot ?? "learned"}</small>`}`}</div>`;
+        ${cell && html`${cell.value}<small>${cell.ballot ?? "learned"}</small>`}</div>`;
     }))}
   </div>`;
 }

@@ -127,7 +127,7 @@ fn how_to_open(facts: &Facts, id: AcceptorId, status: &AcceptorStatus, has_quoru
     let remedy = if status.formation != Formation::Empty {
         Remedy::FinishFormation.worded(deployment)
     } else if has_quorum {
-        format!("check its --data-dir and mount, or if its disk is lost, run {}", deployment.replacement(id))
+        format!("check its --data-dir and mount, or if its disk is lost, run {}", facts.replacement(id))
     } else {
         // No acceptor can be admitted without a quorum.
         format!(
