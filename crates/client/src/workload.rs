@@ -11,13 +11,14 @@ mod ledger;
 mod recorder;
 mod schedule;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use synod_link::host;
@@ -79,10 +80,6 @@ pub struct Verification {
 
 type Shared = Arc<Mutex<Recorder>>;
 
-fn lock(recorder: &Shared) -> MutexGuard<'_, Recorder> {
-    recorder.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Runs a workload, and calls `on_second` every second and at the end. Once `stop` completes, the
 /// clients begin no new calls.
 ///
@@ -138,20 +135,20 @@ pub async fn run(
         tokio::select! {
             biased;
             workers = &mut all => break workers,
-            () = &mut stop, if lock(&recorder).stopped_at().is_none() => lock(&recorder).stop(),
+            () = &mut stop, if recorder.lock().stopped_at().is_none() => recorder.lock().stop(),
             () = sleep_until(tick) => {
-                let second = lock(&recorder).second();
+                let second = recorder.lock().second();
                 on_second(&second);
             }
         }
     };
-    let last = lock(&recorder).second();
+    let last = recorder.lock().second();
     on_second(&last);
 
     let workers = workers.into_iter().map(|worker| worker.expect("a client's task ends by itself")).collect();
-    let stopped = lock(&recorder).stopped_at().unwrap_or_else(Instant::now).min(schedule.until);
+    let stopped = recorder.lock().stopped_at().unwrap_or_else(Instant::now).min(schedule.until);
     let unsent = schedule.unsent(stopped).await;
-    let report = lock(&recorder).report(config, stopped, unsent);
+    let report = recorder.lock().report(config, stopped, unsent);
     Finished { report, workers, clients, prefix }
 }
 
@@ -206,10 +203,10 @@ impl Worker {
         calls: Option<u64>,
         recorder: Shared,
     ) -> Worker {
-        while let Some(due) = schedule.next(|| lock(&recorder).should_stop(calls)).await {
+        while let Some(due) = schedule.next(|| recorder.lock().should_stop(calls)).await {
             let key = self.random.random_range(0..self.ledger.len());
             let percent = self.random.random_range(0..100_u8);
-            lock(&recorder).begin(due);
+            recorder.lock().begin(due);
             let (result, write) = if percent < mix.put {
                 (self.put(key, &recorder).await, true)
             } else if percent < mix.put.saturating_add(mix.get) {
@@ -217,7 +214,7 @@ impl Worker {
             } else {
                 (self.delete(key, &recorder).await, true)
             };
-            lock(&recorder).record(due, Instant::now(), &result, write);
+            recorder.lock().record(due, Instant::now(), &result, write);
             if result.is_err() {
                 // A call that failed at once may fail at once again: don't spin.
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -283,7 +280,7 @@ impl Worker {
         match result {
             Ok(reply) => {
                 if let Some(violation) = check(self, reply) {
-                    lock(recorder).violation(violation);
+                    recorder.lock().violation(violation);
                 }
                 self.ledger.acknowledged(key, state);
             }
@@ -295,7 +292,7 @@ impl Worker {
     async fn get(&mut self, key: usize, recorder: &Shared) -> Result<(), CallError> {
         let reply = self.client.get(self.key(key)).await?;
         if let Some(violation) = self.check_read(key, reply.value.as_ref()) {
-            lock(recorder).violation(violation);
+            recorder.lock().violation(violation);
         }
         Ok(())
     }

@@ -2,10 +2,11 @@
 //! program can report its traffic without access to the connections themselves.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use synod_protocol::NodeId;
 
 static PEERS: Mutex<BTreeMap<NodeId, Arc<Traffic>>> = Mutex::new(BTreeMap::new());
@@ -23,7 +24,7 @@ impl Traffic {
         if matches!(peer, NodeId::Client(_)) {
             return None;
         }
-        Some(Arc::clone(PEERS.lock().unwrap_or_else(PoisonError::into_inner).entry(peer).or_default()))
+        Some(Arc::clone(PEERS.lock().entry(peer).or_default()))
     }
 
     /// Bytes that this process has sent to the peer.
@@ -39,5 +40,5 @@ impl Traffic {
 
 /// The traffic with each peer to which this process has been connected.
 pub fn traffic() -> BTreeMap<NodeId, Arc<Traffic>> {
-    PEERS.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    PEERS.lock().clone()
 }

@@ -1,9 +1,10 @@
 //! A live cluster, as its monitor sees it. If this process started the daemons, it can also
 //! kill and restart them, while a switch allows it that turns itself off.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use synod_admin::explain;
 use synod_admin::explain::SlotTrace;
@@ -125,7 +126,7 @@ impl Live {
 
 impl Owned {
     fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.allowed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.allowed.lock()
     }
 
     fn remaining(&self) -> Duration {

@@ -3,10 +3,12 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Bytes of a line. A longer one is cut, and so is no JSON.
 const MAX_BYTES: u64 = 1 << 16;
@@ -57,7 +59,7 @@ impl Program {
         let kept = Arc::clone(&errors);
         let errors_reader = spawn(move || {
             for line in stderr {
-                let mut kept = kept.lock().expect("nobody panics with it");
+                let mut kept = kept.lock();
                 kept.push(line);
                 if kept.len() > ERRORS {
                     kept.remove(0);
@@ -128,7 +130,7 @@ impl Program {
 
     /// The end of its standard error.
     pub(super) fn errors(&self) -> String {
-        self.errors.lock().expect("nobody panics with it").join("\n")
+        self.errors.lock().join("\n")
     }
 }
 
