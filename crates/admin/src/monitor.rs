@@ -136,7 +136,7 @@ impl Shared {
     async fn track_partitions(&self) {
         loop {
             sleep(POLL_INTERVAL).await;
-            self.samples().track_partitions(self.now_ms());
+            events::track_partitions(&mut self.samples(), self.now_ms());
         }
     }
 

@@ -96,13 +96,11 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
     happened.collect()
 }
 
-impl Samples {
-    /// Adds the current state of the network to the history of partitions.
-    pub(super) fn track_partitions(&mut self, now: u64) {
-        if let Some(facts) = self.facts() {
-            let disruptions = disruptions(self);
-            self.partitions.observe(now, &Assessment::of(&facts), &disruptions);
-        }
+/// Adds the current state of the network to the history of partitions.
+pub(super) fn track_partitions(samples: &mut Samples, now: u64) {
+    if let Some(facts) = samples.facts() {
+        let disruptions = disruptions(samples);
+        samples.partitions.observe(now, &Assessment::of(&facts), &disruptions);
     }
 }
 

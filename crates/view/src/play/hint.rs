@@ -1,4 +1,4 @@
-//! The next step for a reader who has no message left to deliver.
+//! What Next does, and the next step for a reader who has no message left to deliver.
 //!
 //! A move is advised only after it was tried: the sandbox is replayed, and must then meet the goals
 //! without any further idea of the reader. So the advice is also right in a teacher's lesson.
@@ -14,6 +14,32 @@ use super::verdict::{State, check_goals};
 /// A plan is given up after so many moves.
 const MAX_MOVES: usize = 100;
 
+impl Part {
+    /// What Next does after these moments, which led to `sandbox`.
+    pub(super) fn next(&self, sandbox: &Sandbox, moments: &[String]) -> Next {
+        let autoplay = || sandbox.next().map_or(Next::Nothing, Next::Play);
+        let guide = self.guide().unwrap_or_default();
+        let shared = moments.iter().zip(&guide).take_while(|(played, guided)| played == guided).count();
+        if shared == moments.len() && shared < guide.len() {
+            return Next::Play(guide[shared].clone());
+        }
+        let state = self.verdict(sandbox, moments).state;
+        if state == State::Met || self.mistake.is_some() {
+            return autoplay();
+        }
+        if moments == self.script && shared < guide.len() {
+            return Next::Rewind(shared);
+        }
+
+        let search = || (state != State::Missed).then(|| helpful_move(self, sandbox, moments)).flatten();
+        match sandbox.oldest_delivery().or_else(search) {
+            Some(helpful) => Next::Play(helpful),
+            None if self.right.is_empty() || shared == moments.len() => autoplay(),
+            None => Next::Rewind(shared),
+        }
+    }
+}
+
 /// The items of all menus, each with the process that it stands beside.
 fn menus(sandbox: &Sandbox) -> impl Iterator<Item = (NodeId, Action)> {
     let menu = |node| actions(sandbox, node).into_iter().map(move |action| (node, action));
@@ -24,7 +50,7 @@ fn menus(sandbox: &Sandbox) -> impl Iterator<Item = (NodeId, Action)> {
 ///
 /// The full plan repairs every fault, and then makes the moves of the sample answer. Its shortest
 /// suffix that succeeds is taken. So each advice leaves a shorter plan, and the advice has an end.
-pub(super) fn helpful_move(part: &Part, sandbox: &Sandbox, moments: &[String]) -> Option<String> {
+fn helpful_move(part: &Part, sandbox: &Sandbox, moments: &[String]) -> Option<String> {
     let is_repair = |text: &String| match text.parse() {
         Ok(Move::Start(node)) => !part.needs_dead(node),
         Ok(Move::Resume(_) | Move::Mend(..)) => true,

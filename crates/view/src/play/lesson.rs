@@ -10,7 +10,6 @@ use synod_protocol::NodeId;
 
 use super::cast::Cast;
 use super::goal::Goal;
-use super::hint::helpful_move;
 use super::mistake::Mistake;
 use super::moves::{MAX_MOMENTS, check_length};
 use super::sandbox::Sandbox;
@@ -194,32 +193,8 @@ impl Part {
     }
 
     /// The moments along which Next leads.
-    fn guide(&self) -> Option<Vec<String>> {
+    pub(super) fn guide(&self) -> Option<Vec<String>> {
         self.right.first().filter(|_| self.mistake.is_none()).map(|answer| self.moments_of(answer))
-    }
-
-    /// What Next does after these moments, which led to `sandbox`.
-    pub(super) fn next(&self, sandbox: &Sandbox, moments: &[String]) -> Next {
-        let autoplay = || sandbox.next().map_or(Next::Nothing, Next::Play);
-        let guide = self.guide().unwrap_or_default();
-        let shared = moments.iter().zip(&guide).take_while(|(played, guided)| played == guided).count();
-        if shared == moments.len() && shared < guide.len() {
-            return Next::Play(guide[shared].clone());
-        }
-        let state = self.verdict(sandbox, moments).state;
-        if state == State::Met || self.mistake.is_some() {
-            return autoplay();
-        }
-        if moments == self.script && shared < guide.len() {
-            return Next::Rewind(shared);
-        }
-
-        let search = || (state != State::Missed).then(|| helpful_move(self, sandbox, moments)).flatten();
-        match sandbox.oldest_delivery().or_else(search) {
-            Some(helpful) => Next::Play(helpful),
-            None if self.right.is_empty() || shared == moments.len() => autoplay(),
-            None => Next::Rewind(shared),
-        }
     }
 
     /// Plays the sample answers. Returns a warning for each whose reason lacks the expected words.
