@@ -278,9 +278,12 @@ pub(crate) async fn poll(cluster: &ScopedCluster) -> Poll {
     facts.unreached = witnesses::confirm_unreached(cluster, &facts, began).await;
 
     // The advice for a disk depends on whether the other acceptors have a quorum.
-    let has_quorum = facts.tabulate().acceptors.quorum;
+    let has_quorum = facts.has_quorum();
     for (&node, health) in &health {
-        let sign = disks.signs.get(&node).map(|sign| sign.worded(Deployment::of(&cluster.name), has_quorum));
+        let sign = disks
+            .signs
+            .get(&node)
+            .map(|sign| sign.worded(Deployment::of(&cluster.name), has_quorum, |id| facts.replacement(id)));
         if let Some(note) = sign.or_else(|| belonging.problem(node)).or_else(|| health.disk_problem()) {
             facts.notes.entry(node).or_insert(note);
         }

@@ -160,7 +160,16 @@ fn acceptor(
         }
         Formation::Empty => {
             let why = "Its disk has lost its votes, so it may not vote yet.";
-            return waits(format!("admin change --replace {node}"), why);
+            let facts = samples.facts();
+            if facts.as_ref().is_some_and(|facts| !facts.has_quorum()) {
+                let advice = "No disk can be replaced without a quorum. `synod status` gives the next step.";
+                return Description::new("doesn't vote", [why.into(), advice.into()]).notable();
+            }
+
+            return match facts.and_then(|facts| facts.moved_host(node)) {
+                Some(hosts) => waits(format!("admin change --replace-host {hosts}"), why),
+                None => waits(format!("admin change --replace {node}"), why),
+            };
         }
     }
 

@@ -33,16 +33,21 @@ pub(super) enum Sign {
 impl Sign {
     /// The text for the process's row. An acceptor can be replaced only if the others have a
     /// quorum. Otherwise its disk must be kept, because a recovery may need it.
-    pub(super) fn worded(self, deployment: Deployment, has_quorum: bool) -> String {
+    pub(super) fn worded(
+        self,
+        deployment: Deployment,
+        has_quorum: bool,
+        replacement: impl Fn(AcceptorId) -> String,
+    ) -> String {
         let recover = Remedy::Recover.worded(deployment);
         let (fact, remedy) = match self {
             Sign::OtherDisk(acceptor) => (
                 "its disk is not the one recorded in the member list".into(),
-                format!("mount its old disk, or if that is lost, run {}", deployment.replacement(acceptor)),
+                format!("mount its old disk, or if that is lost, run {}", replacement(acceptor)),
             ),
             Sign::RolledBack { acceptor, reached, now } => (
                 format!("its disk was rolled back from record {reached} to {now}"),
-                format!("give it an empty directory, and run {}", deployment.replacement(acceptor)),
+                format!("give it an empty directory, and run {}", replacement(acceptor)),
             ),
             Sign::AheadOfLeader { slot, chosen } => {
                 return format!(

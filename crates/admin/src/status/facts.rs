@@ -97,17 +97,26 @@ impl Facts {
         self.unreached = &full.unreached & &self.find_unreached(&self.reports);
     }
 
-    /// The command that admits an acceptor's empty disk. `--replace` would look for the acceptor at
-    /// its address in the roster, so one that answers elsewhere needs `--replace-host`.
+    /// The old and the new host of an acceptor that answers at another address than the roster's.
+    /// `--replace` would look for it at the old one.
+    pub(crate) fn moved_host(&self, acceptor: NodeId) -> Option<HostReplacement> {
+        HostReplacement::of_moved(acceptor, &self.disks.as_ref()?.rosters.now, &self.cluster)
+    }
+
+    /// The command that admits an acceptor's empty disk.
     pub(super) fn replacement(&self, acceptor: AcceptorId) -> String {
         let deployment = Deployment::of(&self.cluster.name);
-        let roster = self.disks.as_ref().map(|disks| &disks.rosters.now);
-        match roster.and_then(|roster| HostReplacement::of_moved(acceptor.into(), roster, &self.cluster)) {
+        match self.moved_host(acceptor.into()) {
             Some(hosts) if deployment != Deployment::LikeEtcd => {
                 format!("`synod admin change --replace-host {hosts}`")
             }
             Some(_) | None => deployment.replacement(acceptor),
         }
+    }
+
+    /// Whether the acceptors can choose values, as the admission of a disk requires.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.tabulate().acceptors.quorum
     }
 
     /// All acceptors, proposers and learners, without observers.
