@@ -8,7 +8,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use synod_console::println;
-use synod_protocol::Ballot;
+use synod_protocol::{Ballot, Size};
 
 const PLAIN: &str = "0";
 const RED: &str = "31";
@@ -279,13 +279,12 @@ impl Event {
                 learner_disk_bytes,
                 learner_memory_bytes,
             } => {
-                let mib = |bytes: &u64| bytes >> 20;
                 let rest = format!(
-                    "largest acceptor: {} MiB on disk, {} MiB in memory; largest learner: {} MiB on disk, {} MiB in memory",
-                    mib(acceptor_disk_bytes),
-                    mib(acceptor_memory_bytes),
-                    mib(learner_disk_bytes),
-                    mib(learner_memory_bytes)
+                    "largest acceptor: {} on disk, {} in memory; largest learner: {} on disk, {} in memory",
+                    Size(*acceptor_disk_bytes),
+                    Size(*acceptor_memory_bytes),
+                    Size(*learner_disk_bytes),
+                    Size(*learner_memory_bytes)
                 );
                 ("sizes", PLAIN, "", rest)
             }
