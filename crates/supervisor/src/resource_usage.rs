@@ -206,8 +206,8 @@ mod tests {
         assert_eq!(
             monitor.violations(&limits),
             [
-                "a1 used 20 MiB on disk, more than the limit of 19",
-                "l1 used 30 MiB in memory, more than the limit of 7"
+                "a1 used 20 MiB on disk, more than the limit of 20 MiB",
+                "l1 used 30 MiB in memory, more than the limit of 7 MiB"
             ]
         );
     }
