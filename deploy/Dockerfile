@@ -14,7 +14,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     set -eu; \
     host=$(rustc --print host-tuple); \
     set -- --target "$host" --package=synod; \
-    for name in acceptor learner proposer server supervisor view; do set -- "$@" "--package=synod-$name"; done; \
+    for name in acceptor gateway learner proposer server supervisor view; do set -- "$@" "--package=synod-$name"; done; \
     RUSTFLAGS="-C target-feature=+crt-static" cargo build --release --locked "$@"; \
     bash scripts/licences.sh /licenses "$@"; \
     bash scripts/image-root.sh "target/$host/release" /licenses /image; \

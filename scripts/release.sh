@@ -10,9 +10,7 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$root"
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 host=$(rustc -vV | sed -n 's/^host: //p')
-# The package synod-server also builds synod-gateway.
-packages=(synod synod-acceptor synod-learner synod-proposer synod-server synod-supervisor synod-view)
-programs=("${packages[@]}" synod-gateway)
+programs=(synod synod-acceptor synod-gateway synod-learner synod-proposer synod-server synod-supervisor synod-view)
 bin=${1:-}
 if [ -n "$bin" ] && [ ! -x "$bin/synod" ]; then
     echo "release.sh: no programs in $bin; without an argument they are built" >&2
@@ -20,7 +18,7 @@ if [ -n "$bin" ] && [ ! -x "$bin/synod" ]; then
 fi
 if [ -z "$bin" ]; then
     command -v cargo-sbom >/dev/null || cargo install --locked cargo-sbom
-    RUSTFLAGS="-C target-feature=+crt-static -C opt-level=3" cargo build --profile dist --locked --target "$host" "${packages[@]/#/--package=}"
+    RUSTFLAGS="-C target-feature=+crt-static -C opt-level=3" cargo build --profile dist --locked --target "$host" "${programs[@]/#/--package=}"
     bin=$target/$host/dist
     # Without this function of crates/console/src/static_nss.c, a program crashes on hosts with other name services.
     for program in "${programs[@]}"; do
@@ -64,7 +62,7 @@ cp -r LICENSE-* CHANGELOG.md deploy/{docs,*.toml,metrics,kubernetes,compose,helm
 # A release has no source code, so links to it become plain text.
 sed -i -E 's|\[([^]]*)\]\(\.\./\.\./crates/[^)]*\)|\1|g' "$tree"/share/synod/docs/*.md
 sed -i 's|](deploy/docs/|](docs/|g' "$tree/share/synod/CHANGELOG.md"
-linked=(--target "$host" "${packages[@]/#/--package=}")
+linked=(--target "$host" "${programs[@]/#/--package=}")
 wasm=$target/wasm32-unknown-unknown/page/synod_view.wasm
 if [ -f "$wasm" ]; then
     install -m 644 "$wasm" "$tree/share/synod"

@@ -2,8 +2,8 @@
 //!
 //! It is stateless, so any number of gateways may run, anywhere, and a client may switch between
 //! them at any time. It caches no keys and makes no decisions about rights: the cluster does that.
-//! [`Server`] owns the ports and the threads. The crate `synod-server` builds the programs that run
-//! it, alone or beside a host's roles.
+//! [`Server`] owns the ports and the threads. The program `synod-gateway` runs it alone, and
+//! `synod-server` beside a host's roles.
 //!
 //! The modules form layers, and each uses only those in its own row and below:
 //!

@@ -1,6 +1,6 @@
 //! A server, which runs all roles of a host and its gateway in one process. This crate determines
 //! how the server starts, forms or joins a cluster, and tracks the other members. It builds the
-//! programs `synod-server` and `synod-gateway`.
+//! program `synod-server`, and gives `synod-gateway` its etcd mode.
 //!
 //! A server is configured either by a cluster file, or by etcd's flags ("etcd mode").
 //!

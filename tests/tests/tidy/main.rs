@@ -54,9 +54,10 @@ const ARROWS: &[(&str, &[&str])] = &[
         "server",
         &[
             "protocol", "journal", "link", "client", "admin", "console", "daemon", "acceptor",
-            "proposer", "learner", "backup", "gateway", "import",
+            "proposer", "learner", "backup", "gateway",
         ],
     ),
+    ("gateway-program", &["protocol", "link", "console", "daemon", "gateway", "import", "server"]),
     // The roles, moved by hand; a running cluster; and one that it starts.
     (
         "view",
@@ -106,7 +107,12 @@ fn crate_of(path: &str) -> Option<&str> {
 
 /// The folder of one of our packages: `synod-store` lies in `store`, `synod` in `synod`.
 fn folder_of(package: &str) -> Option<&str> {
-    if package == "synod" { Some(package) } else { package.strip_prefix("synod-") }
+    match package {
+        "synod" => Some(package),
+        "synod-gateway" => Some("gateway-program"),
+        "synod-gateway-lib" => Some("gateway"),
+        _ => package.strip_prefix("synod-"),
+    }
 }
 
 /// The deterministic part of roles, store and process: everything in `src` but a `main.rs`.
@@ -336,10 +342,10 @@ fn servers_only_log(files: &Files) -> Vec<String> {
         ["/bin/synod-floor.rs", "/bin/synod-rounds.rs", "/src/commands/", "import/src/", "/log_outputs.rs"];
     // An import's progress; `--version` and `--help`. Each count includes the macro's import.
     const COUNTED: [(&str, usize); 2] =
-        [("crates/server/src/bin/synod-gateway.rs", 2), ("crates/server/src/etcd_program.rs", 3)];
+        [("crates/gateway-program/src/main.rs", 2), ("crates/server/src/etcd_program.rs", 3)];
 
-    let mut linked = below("server");
-    linked.insert("server");
+    let mut linked = below("gateway-program");
+    linked.insert("gateway-program");
     linked.remove("console");
 
     let mut complaints = Vec::new();
@@ -365,7 +371,7 @@ fn servers_say_everything_through_their_log() {
     let bad = [
         ("crates/gateway/src/origin.rs", "use synod_console::eprintln;"),
         (
-            "crates/server/src/bin/synod-gateway.rs",
+            "crates/gateway-program/src/main.rs",
             "use synod_console::eprintln; fn f() { eprintln!(); eprintln!() }",
         ),
         ("crates/engine/src/lsm.rs", "writeln!(io::stderr())"),
