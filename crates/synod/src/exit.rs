@@ -129,7 +129,7 @@ fn describe_timeout(error: &anyhow::Error) -> Option<String> {
                 if outage.is_reported {
                     return Some(failure);
                 }
-                return Some(format!("{failure}: {outage}\nhint: {}; then try again", outage.remedy()));
+                return Some(format!("{failure}: {outage}\nhint: {}, then try again", outage.remedy()));
             }
             _ => {}
         }

@@ -10,7 +10,7 @@ prints yes synod get kept
 
 # A timeout names the members that are missing.
 synod-supervisor kill a1
-ends 3 synod get kept --deadline-ms 3s; grep 'no quorum (1 of 1 acceptors are needed, and 0 can vote' said; grep 'hint: start a1' said
+ends 3 synod get kept --deadline-ms 3s; grep 'no quorum (1 of 1 acceptors are needed, and 0 can vote; no answer from a1' said
 synod-supervisor start a1
 synod-supervisor down
 wait "$supervisor"

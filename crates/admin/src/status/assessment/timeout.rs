@@ -9,12 +9,12 @@ use std::time::Duration;
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::message::{PhaseName, Status};
 
-use super::Assessment;
+use super::{Assessment, NoQuorum};
 use crate::rpc::RpcError;
 use crate::scoped_cluster::ScopedCluster;
 use crate::status::facts::Facts;
-use crate::status::problem::{Problem, ProblemKind};
-use crate::status::topology::{acceptors, learners};
+use crate::status::problem::{Problem, ProblemKind, names};
+use crate::status::topology::{acceptors, learners, proposers};
 
 /// How long a member may take to answer. It is short, because it delays the error message.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,11 +55,24 @@ fn explain(mut facts: Facts) -> Option<Problem> {
         facts.unreached = acceptors(&facts.down()).collect();
     }
 
-    // An election ends by itself, and the other outages make a request fail with their own reason.
     let outage = Assessment::of(&facts).outage()?.clone();
-    let kinds =
-        [ProblemKind::NoAnswer, ProblemKind::NoQuorum, ProblemKind::NoProposer, ProblemKind::NoLearner];
-    kinds.contains(&outage.kind).then_some(outage)
+    let down = facts.down();
+    let silent = match outage.kind {
+        ProblemKind::NoQuorum if facts.tabulate().acceptors.no_quorum() == Some(NoQuorum::TooFew) => {
+            names(acceptors(&down))
+        }
+        ProblemKind::NoProposer => names(proposers(&down)),
+        ProblemKind::NoAnswer | ProblemKind::NoQuorum | ProblemKind::NoLearner => Vec::new(),
+        // An election ends by itself, and the other outages make a request fail with their reason.
+        _ => return None,
+    };
+    if silent.is_empty() {
+        return Some(outage);
+    }
+
+    // This host may be on the small side of a partition, so the silent members may be serving.
+    let text = format!("{}; no answer from {}", outage.text, silent.join(", "));
+    Some(Problem { text, ..outage }.fixed_by("start or reconnect the missing processes"))
 }
 
 #[cfg(test)]
@@ -112,6 +125,15 @@ mod tests {
         let text = |applied| outage("db.test", "a1 a2 p1 l1 l2", true, applied).map(|outage| outage.text);
         assert!(text([0, 8]).unwrap().contains("(l1, l2) are empty or outdated"));
         assert_eq!(text([0, 9]), None);
+    }
+
+    #[test]
+    fn silent_members_may_be_beyond_a_partition() {
+        let advice = |answering| outage("db.test", answering, false, [20, 20]).unwrap().to_string();
+        assert!(
+            advice("a1 p1 l1").ends_with("no answer from a2, a3; start or reconnect the missing processes")
+        );
+        assert!(advice("a1 a2 l1").ends_with("no answer from p1; start or reconnect the missing processes"));
     }
 
     #[test]
