@@ -11,13 +11,15 @@ use std::rc::Rc;
 use anyhow::{Context, Result, anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use encoding_rs_io::DecodeReaderBytesBuilder;
-use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, ScanError, Span, Tag};
+use serde_saphyr::granit_parser::{self, ErrorKind, Event, Parser, ScalarStyle, ScanError, Span, Tag};
 use synod_protocol::input::{MAX_FILE_MIB, read_at_most};
 
 use super::flag_types::{is_plain_false, is_true};
 
 /// The maximum nesting depth of lists and mappings, which is the same as in go-yaml.
 const MAX_NESTING: usize = 10_000;
+/// How many comments may lack the space before them. Each makes the file be parsed again.
+const MAX_UNSEPARATED_COMMENTS: usize = 200;
 /// How many levels of nested lists and mappings are included when a value is converted to a flag's
 /// text. Deeper levels become `...`, because aliases could expand them to an enormous size.
 const FLAG_LEVELS: usize = 3;
@@ -69,24 +71,36 @@ pub(super) fn read_text(path: &str) -> Result<String> {
 
 pub(super) fn parse(text: &str) -> Result<Document> {
     // go-yaml follows YAML 1.1, in which U+0085 is a line break.
-    let text = text.trim_start_matches('\u{feff}').replace('\u{85}', "\n");
-    let error = match compose(&text).map_err(anyhow::Error::downcast::<ScanError>) {
-        Ok(document) => return Ok(document),
-        Err(syntax_error) => syntax_error?,
-    };
-    let line = error.marker().line() as u64;
-    let at = error.marker().byte_offset().unwrap_or_default();
+    let mut text = text.trim_start_matches('\u{feff}').replace('\u{85}', "\n");
+    let mut separated = 0;
+    loop {
+        let error = match compose(&text).map_err(anyhow::Error::downcast::<ScanError>) {
+            Ok(document) => return Ok(document),
+            Err(syntax_error) => syntax_error?,
+        };
+        let line = error.marker().line() as u64;
+        let at = error.marker().byte_offset().unwrap_or_default();
 
-    // In a file in JSON style, go-yaml ignores everything after the closing brace. So if the text
-    // before the error is such a document, accept it.
-    if let Some(start) = text.get(..at).map(str::trim)
-        && start.starts_with('{')
-        && start.ends_with('}')
-        && let Ok(document) = compose(&text[..at])
-    {
-        return Ok(Document { ignored_line: Some(line), ..document });
+        // In a file in JSON style, go-yaml ignores everything after the closing brace. So if the
+        // text before the error is such a document, accept it.
+        if let Some(start) = text.get(..at).map(str::trim)
+            && start.starts_with('{')
+            && start.ends_with('}')
+            && let Ok(document) = compose(&text[..at])
+        {
+            return Ok(Document { ignored_line: Some(line), ..document });
+        }
+
+        // go-yaml needs no space before a comment, and published files have `'value'#comment`.
+        let is_comment = text.get(at..).is_some_and(|rest| rest.starts_with('#'));
+        if !(is_comment && matches!(error.kind(), ErrorKind::CommentNotSeparated))
+            || separated == MAX_UNSEPARATED_COMMENTS
+        {
+            bail!("invalid YAML in line {line}, column {}: {}", error.marker().col() + 1, error.info());
+        }
+        text.insert(at, ' ');
+        separated += 1;
     }
-    bail!("invalid YAML in line {line}, column {}: {}", error.marker().col() + 1, error.info());
 }
 
 fn compose(text: &str) -> Result<Document> {

@@ -199,6 +199,7 @@ fn a_file_is_read_as_etcd_reads_it() {
         "name: it's\n---\nname: b\n---\n[",
         "{\n\t\"name\":\"it\\u0027s\",\n}}",
         "{\n\t\"name\": \"it's\",\n\t\"x-a\": {\n\t\t\"b\": [\n\t\t\t1\n\t\t]\n\t}\n}\n",
+        "name: \"it's\"# why\nx-a: [b]#why",
         "name: !!binary aXQncw==",
         "name: |\n  it's",
         "name: it's\u{85}data-dir: ~",
@@ -231,7 +232,7 @@ fn a_file_that_etcd_rejects_gets_an_error_with_its_line() {
 
 #[test]
 fn syntax_that_only_go_yaml_accepts_gets_an_error_with_its_line() {
-    for rest in ["b: \"c\"# why", "b: \"it\\'s\"", "*k: c", "b: [-]"] {
+    for rest in ["b: \"it\\'s\"", "*k: c", "b: [-]"] {
         let error = read_file(&format!("a: &k name\n{rest}")).unwrap_err();
         assert!(error.contains("invalid YAML in line 2"), "{rest:?}: {error}");
     }
