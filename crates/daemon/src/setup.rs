@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use clap::Parser;
+use parking_lot::Mutex;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use synod_console::cluster::INSECURE;
@@ -293,7 +294,7 @@ impl Setup {
 
     /// Like [`Setup::run`], for a service that was made from a clone of this.
     pub fn run_service(self, service: Service) -> Result<(), Failure> {
-        let loading = self.loading.lock().ok().and_then(|mut loading| loading.take());
+        let loading = self.loading.lock().take();
         let (runtime, listener) = loading
             .map_or_else(|| LoadingPhase::begin(self.endpoint()), Ok)
             .map_err(Failure::fatal)?

@@ -2,9 +2,10 @@
 //! merges each. A round runs either on the caller's thread, which also writes the checkpoints, or
 //! on a background thread. In the background, a checkpoint can [interrupt it](super::write_lock).
 
-use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::error::EngineError;
 use super::policy::Occasion;
@@ -76,7 +77,7 @@ impl Merger {
         let Some(Running { result, .. }) = &mut self.running else {
             return Ok(false);
         };
-        match result.get_mut().expect("it is never locked").recv_timeout(STEP) {
+        match result.get_mut().recv_timeout(STEP) {
             Err(RecvTimeoutError::Timeout) => Ok(true),
             ended => {
                 self.running = None;
@@ -152,10 +153,7 @@ impl Merger {
     /// Waits for the running round.
     pub(super) fn finish(&mut self) -> Result<bool, EngineError> {
         self.hurry();
-        self.running
-            .take()
-            .and_then(|running| running.result.into_inner().ok()?.recv().ok())
-            .unwrap_or(Ok(false))
+        self.running.take().and_then(|running| running.result.into_inner().recv().ok()).unwrap_or(Ok(false))
     }
 }
 
