@@ -20,7 +20,7 @@ pub(crate) enum Goal {
     /// `3.p1 goes on with coffee in slot 2`, as a promise made it; `p1` stands for any of its
     /// ballots
     Adopts(String, String, Slot),
-    /// `p2 yields to 3.p1`: it has asked who leads, and begun no Phase 1 before a quorum voted
+    /// `p2 yields to 3.p1`: before a quorum voted, it has asked who leads, and begun no Phase 1
     Yields(NodeId, String),
     /// `c1 has tea`
     Has(NodeId, String),

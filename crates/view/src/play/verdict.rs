@@ -154,13 +154,22 @@ fn check_yield(sandbox: &Sandbox, rival: NodeId, who: &str) -> Verdict {
     };
     let campaign = prepares.find(|(other, _)| *other > ballot && rival == other.proposer.into());
 
-    let in_time = began..campaign.map_or(f64::MAX, |(_, at)| at);
+    // The rival must ask before the last vote of the quorum, or it had nothing to hold back from.
+    let campaign_at = campaign.map_or(f64::MAX, |(_, at)| at);
+    let mut voters = BTreeSet::new();
+    let mut votes =
+        sandbox.lanes().votes.iter().filter(|vote| vote.ballot == ballot && vote.at < campaign_at);
+    let quorum = sandbox.cluster().quorums.phase2();
+    let chosen_at =
+        votes.find(|vote| voters.insert(vote.acceptor) && voters.len() == quorum).map(|vote| vote.at);
+
+    let in_time = began..chosen_at.unwrap_or(campaign_at);
     let has_asked = sandbox.lanes().held_back.iter().any(|(node, at)| *node == rival && in_time.contains(at));
-    let votes =
-        sandbox.lanes().votes.iter().filter(|vote| vote.ballot == ballot && in_time.contains(&vote.at));
-    let voters = BTreeSet::from_iter(votes.map(|vote| vote.acceptor));
-    match campaign {
-        Some((other, _)) if !has_asked || voters.len() < sandbox.cluster().quorums.phase2() => {
+    match (campaign, chosen_at) {
+        (_, Some(_)) if !has_asked => {
+            State::Missed.because(format!("{rival} hasn’t asked who leads before a majority accepted {who}."))
+        }
+        (Some((other, _)), None) => {
             State::Missed.because(format!("{rival} didn’t hold back: it sent prepare requests for {other}."))
         }
         _ if has_asked => MET,

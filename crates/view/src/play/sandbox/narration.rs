@@ -411,7 +411,7 @@ pub(super) fn probe(
     }
     let explanation = Explanation::new(
         format!("{node} asks the acceptors whether the leader is silent, and holds back."),
-        "No majority says so, so it sends no prepare request. Without a rival, the leader can complete Phase 2.",
+        "No majority says so, so it sends no prepare request, and preempts no proposal.",
     );
     Moment::new(node, Mark::Plain, explanation)
 }
