@@ -26,7 +26,7 @@ pub struct Plot {
     #[arg(value_name = "FILE")]
     rows: PathBuf,
     /// Write the SVG to this file instead of standard output
-    #[arg(long, short, value_name = "FILE")]
+    #[arg(long, short, value_name = "FILE", value_parser = svg_path)]
     output: Option<PathBuf>,
     /// The title of the chart
     #[arg(long, value_name = "TEXT", default_value = "Throughput and latency")]
@@ -36,6 +36,16 @@ pub struct Plot {
     timeline: Option<PathBuf>,
     #[command(flatten)]
     supervisor: WhichSupervisor,
+}
+
+/// Refuses other names, which would be an input of the plot, or promise another format.
+fn svg_path(text: &str) -> Result<PathBuf, &'static str> {
+    let path = PathBuf::from(text);
+    if path.extension().is_some_and(|it| it.eq_ignore_ascii_case("svg")) {
+        Ok(path)
+    } else {
+        Err("the chart is an SVG, so the name must end with .svg")
+    }
 }
 
 impl Plot {
@@ -137,6 +147,12 @@ mod tests {
 {"time":99,"at_s":1,"event":"fault","what":"","lasts_ms":1500,"action":"pause","nodes":["p1"]}
 {"time":103,"at_s":5,"event":"by_hand","what":"","action":"kill","nodes":["a1","a2"],"began":101.5,"voters":1,"quorum":false}
 {"time":104,"at_s":6,"event":"stopped","killed":0,"why":""}"#;
+
+    #[test]
+    fn the_chart_replaces_only_an_svg() {
+        assert!(svg_path("out/Run.SVG").is_ok());
+        assert!(svg_path("run.jsonl").is_err() && svg_path("run.png").is_err());
+    }
 
     #[test]
     fn only_the_faults_during_the_run_are_drawn() {
