@@ -8,7 +8,7 @@ use synod_protocol::transport::handshake::{HandshakeRefusal, Hello};
 use synod_protocol::wire::WireError;
 use synod_protocol::{Introduction, NodeId};
 
-use crate::tls::{CredentialsError, Mismatch};
+use crate::tls::{CredentialsError, Mismatch, UnexpectedName};
 
 /// Why a connection wasn't established, or has ended.
 #[derive(Debug, thiserror::Error)]
@@ -71,6 +71,11 @@ impl LinkError {
     /// Whether the other side has replied in HTTP, as a gateway does.
     pub fn is_http_reply(&self) -> bool {
         matches!(self, LinkError::Io(error) if error.get_ref().is_some_and(|cause| cause.is::<HttpReply>()))
+    }
+
+    /// Whether the peer's certificate names another process than the one that was dialed.
+    pub fn is_unexpected_name(&self) -> bool {
+        matches!(self, LinkError::Io(error) if error.get_ref().is_some_and(|cause| cause.is::<UnexpectedName>()))
     }
 
     /// Whether the connection was accepted, but the TLS handshake failed.

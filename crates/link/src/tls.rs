@@ -81,7 +81,7 @@ use synod_protocol::ids::{ClientId, NodeId};
 use synod_protocol::input::read_file;
 
 pub use advertised::{AdvertisedHosts, MissingHosts, advertised_host_warning, gateway_usage_defect};
-pub(crate) use errors::{Mismatch, describe, to_io_error};
+pub(crate) use errors::{Mismatch, UnexpectedName, describe, to_io_error};
 pub use expiry::EXPIRY_WARNING_DAYS;
 use expiry::Expiry;
 pub use external::{ExternalCertificates, etcd_client_config};

@@ -65,10 +65,22 @@ pub(crate) async fn dial<M>(
     (greeting, introduction): (Box<Greeting>, Option<Introduction>),
     inputs: InboxSender<M>,
 ) {
-    let called =
-        synod_link::send_introduced(&cluster, Some(to), &address, (&greeting, introduction.as_ref())).await;
+    let opening = (&*greeting, introduction.as_ref());
+    let called = synod_link::send_introduced(&cluster, Some(to), &address, opening).await;
     if let (Greeting::Stop(..), Err(error)) = (&*greeting, &called) {
         warn!(peer = %to, %error, "can't send a stop request to an acceptor whose disk was rolled back; retrying");
+    }
+
+    // Another process of the cluster's name has this address, and may belong to a successor or wait
+    // for a restore (S13). Greet it as one does without TLS. Its certificate isn't that of `to`, so
+    // take only the replies that open no link.
+    if called.as_ref().is_err_and(LinkError::is_unexpected_name)
+        && matches!(*greeting, Greeting::Hello(_) | Greeting::AskRosters { .. })
+        && let Ok(called) = synod_link::send_introduced(&cluster, None, &address, opening).await
+        && let Ok((reply @ (Greeting::Refused(_) | Greeting::Rosters(_)), link)) =
+            called.read_greeting().await
+    {
+        return inputs.send(Input::Greeted(connection, None, reply.into(), link.into()));
     }
 
     match async { called?.read_greeting().await }.await {

@@ -17,6 +17,11 @@ impl From<Mismatch> for io::Error {
     }
 }
 
+/// The peer's certificate is trusted, but names another process than the one that was dialed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct UnexpectedName(String);
+
 /// The error for refusing a certificate when rustls has no error variant for the reason.
 pub(super) fn refusal(why: String) -> rustls::Error {
     CertificateError::Other(OtherError(Arc::new(Mismatch(why)))).into()
@@ -33,6 +38,9 @@ pub(crate) fn to_io_error(error: &rustls::Error) -> io::Error {
         )
         | rustls::Error::AlertReceived(CertificateExpired | DecryptError | UnknownCA)
         | rustls::Error::InvalidMessage(_) => Mismatch(describe(error)).into(),
+        rustls::Error::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+        ) => io::Error::new(ErrorKind::InvalidData, UnexpectedName(describe(error))),
         _ => io::Error::new(ErrorKind::InvalidData, describe(error)),
     }
 }

@@ -206,6 +206,29 @@ fn s13_members_in_etcd_mode_stop_at_a_restore_on_one_of_their_hosts() {
 }
 
 #[test]
+fn s13_with_tls_a_restore_at_a_members_address_may_have_another_id() {
+    for_several_seeds(2, async || {
+        let kind = each_of("DEPLOYMENT", &[Kind::Servers, Kind::Daemons]);
+        let mut world = World::without_callers(Pool::new(kind, true), &[1, 2, 3]).await;
+        let backup = world.save(false).await;
+
+        // Until they are swapped back, the number 1 stands for host 3.
+        world.pool.swap_hosts(1, 3);
+        let result = world.restore_alone_on(1, &backup).await;
+        assert!(matches!(result, Err(RestoreError::Claimed(_))), "S13: at a member's address: {result:?}");
+
+        [2, 3].iter().for_each(|host| world.pool.kill(*host));
+        world.restore_alone_on(1, &backup).await.unwrap();
+        world.pool.swap_hosts(1, 3);
+
+        [1, 2].iter().for_each(|host| world.pool.start(&world.members[host]));
+        for host in [1, 2] {
+            world.has_stopped(host).await;
+        }
+    });
+}
+
+#[test]
 fn s13_a_rehearsal_stays_a_copy_when_a_member_moves_to_its_host() {
     for_several_seeds(1, async || {
         let kind = each_of("DEPLOYMENT", &[Kind::Servers, Kind::Daemons, Kind::LikeEtcd]);
