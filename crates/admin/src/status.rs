@@ -50,9 +50,8 @@ pub use loading::how_to_finish;
 pub use member_list::quota_of_flags;
 use problem::embedded;
 pub(crate) use problem::join_names;
-pub use problem::{Impact, Problem, ProblemKind};
+pub use problem::{Impact, Problem, ProblemKind, format_thousands};
 pub use table::quota_usage;
-pub use tolerance_text::format_thousands;
 
 /// The status of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -443,9 +443,11 @@ impl Leader {
 
     // Catch-up.
 
-    /// Runs one round of catch-up. Returns true if Phase 1 must run again, for one of these reasons:
+    /// Runs one round of catch-up. Returns true if Phase 1 must run again, for one of these
+    /// reasons:
     ///
-    /// - Catch-up needs a chosen value that no reachable acceptor holds, or that no holder can read.
+    /// - Catch-up needs a chosen value that no reachable acceptor holds, or that no holder can
+    ///   read.
     /// - An acceptor has truncated slots that this leader doesn't know to be chosen.
     pub fn catch_up_acceptors(&mut self, tuning: &Tuning, effects: &mut Out) -> bool {
         let active: Vec<AcceptorId> = self
@@ -484,8 +486,8 @@ impl Leader {
         ticks * tuning.times.heal_ms > tuning.times.election_timeout_ms || self.corrupt_holders().is_some()
     }
 
-    /// The acceptors that hold a slot which catch-up needs, if none of them can read it, and a Phase
-    /// 1 without them is possible.
+    /// The acceptors that hold a slot which catch-up needs, if none of them can read it, and a
+    /// Phase 1 without them is possible.
     ///
     /// Such a Phase 1 recovers the value: its quorum overlaps the quorum that chose the value, so
     /// one of the promises contains it (rule S4).
@@ -500,8 +502,8 @@ impl Leader {
         self.rosters().is_phase1(&others).then_some(holders)
     }
 
-    /// Logs why [`Leader::catch_up_acceptors`] has requested another Phase 1, and returns the inputs for that
-    /// Phase 1.
+    /// Logs why [`Leader::catch_up_acceptors`] has requested another Phase 1, and returns the
+    /// inputs for that Phase 1.
     pub(crate) fn plan_rerun(&self) -> Rerun {
         let floor = self.highest_floor();
         let excluded = self.corrupt_holders().cloned().unwrap_or_default();

@@ -2,8 +2,8 @@
 //!
 //! A proposer runs a pre-vote until a Phase-1 quorum reports the leader silent, runs Phase 1 once,
 //! and then leads: it assigns slots to batches of commands, counts votes, streams chosen values to
-//! the learners, and sends acceptors the slots that they missed. It never executes commands, and has no
-//! connection to other proposers. This file moves between the phases, and routes each event:
+//! the learners, and sends acceptors the slots that they missed. It never executes commands, and
+//! has no connection to other proposers. This file moves between the phases, and routes each event:
 //!
 //! | module | what it does | rules |
 //! |---|---|---|

@@ -115,8 +115,8 @@ impl Truncation {
         self.grace.record_chosen(values);
     }
 
-    /// Call this at each run of catch-up, which is called a tick. If an acceptor has truncated slots
-    /// beyond this leader's chosen prefix, returns the number of ticks since that prefix last
+    /// Call this at each run of catch-up, which is called a tick. If an acceptor has truncated
+    /// slots beyond this leader's chosen prefix, returns the number of ticks since that prefix last
     /// advanced. Otherwise returns 0.
     pub(crate) fn tick_stalled(&mut self, chosen: Slot) -> u64 {
         self.floor.tick_stalled(chosen)

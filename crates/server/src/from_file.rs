@@ -82,9 +82,9 @@ impl ServerPlan {
         MissingHosts::of_gateway(&self.cluster, &urls).map_or(Ok(()), judge_missing_hosts)
     }
 
-    /// Creates the `Replacer`, which automatically replaces the acceptor's disk if that disk is empty
-    /// or corrupt. Returns `None` in three cases: the setting `heal_after` is off, the server has
-    /// no acceptor, or the server lacks the client certificate that a replacement needs.
+    /// Creates the `Replacer`, which automatically replaces the acceptor's disk if that disk is
+    /// empty or corrupt. Returns `None` in three cases: the setting `heal_after` is off, the server
+    /// has no acceptor, or the server lacks the client certificate that a replacement needs.
     fn replacer(&self) -> Option<Replacer> {
         self.cluster.settings.heal_after?;
         let (id, role) = self.roles.iter().find_map(|role| match role.node {

@@ -29,8 +29,8 @@
 //! its old identity.
 //!
 //! A volume may be mounted while a server waits. A member in etcd mode therefore checks its
-//! directory at each retry in `Joining`, `Forming` and `Replacing`, and starts again if the directory
-//! has changed. A server with a cluster file does so only in `Replacing`.
+//! directory at each retry in `Joining`, `Forming` and `Replacing`, and starts again if the
+//! directory has changed. A server with a cluster file does so only in `Replacing`.
 //!
 //! The driver runs all [`Action`]s concurrently, and each yields at most one [`Event`]. An event
 //! that the current state doesn't expect comes from an action of an earlier state, and is dropped.

@@ -21,8 +21,8 @@ use crate::world::{Event, World};
 
 /// Minimum number of events in a run.
 pub const MIN_EVENTS: u64 = 10_000;
-/// Restarts, and the catch-up of learners and acceptors after the faults must be done within this many times ten
-/// election timeouts.
+/// After the faults, restarts and the catch-up of learners and acceptors must be done within this
+/// many times ten election timeouts.
 const SLACK: u64 = 40;
 /// Maximum number of rounds of catch-up for one slot.
 const ROUNDS_OF_A_SLOT: u64 = 4;

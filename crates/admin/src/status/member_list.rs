@@ -1,5 +1,6 @@
 //! Reads etcd's member list, which a cluster in etcd mode stores as JSON in its roster. The crate
-//! `synod-gateway` writes the list; this module declares only the fields that operators' tools need.
+//! `synod-gateway` writes the list; this module declares only the fields that operators' tools
+//! need.
 
 use serde::Deserialize;
 use synod_protocol::{AcceptorId, Roster};

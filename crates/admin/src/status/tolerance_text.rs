@@ -5,6 +5,7 @@ use synod_protocol::membership::redundancy::SpareDisks;
 
 use super::ClusterStatus;
 use super::assessment::{AcceptorTolerance, LaggingAcceptor, LearnerTolerance, NoQuorum};
+use super::problem::format_thousands;
 
 impl ClusterStatus {
     /// Describes how many disks may be lost at this moment.
@@ -114,17 +115,4 @@ impl LearnerTolerance {
         }
         text
     }
-}
-
-/// Formats a number with commas as thousands separators.
-pub fn format_thousands(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
 }

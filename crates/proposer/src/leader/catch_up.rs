@@ -1,9 +1,9 @@
 //! Catch-up: the leader brings acceptors that missed slots up to its chosen
 //! prefix, with ordinary Accepts in its own ballot.
 //!
-//! A chosen value is always safe to propose again, so catch-up can't violate safety. The values come
-//! from the leader's memory, or are fetched from a *holder*: another acceptor whose held prefix
-//! includes the slot.
+//! A chosen value is always safe to propose again, so catch-up can't violate safety. The values
+//! come from the leader's memory, or are fetched from a *holder*: another acceptor whose held
+//! prefix includes the slot.
 //!
 //! Catch-up runs once every `heal_ms`, which is called a *tick*. It is rate-limited to keep queues
 //! bounded: each acceptor has one batch of slots in flight at a time, and is sent at most about

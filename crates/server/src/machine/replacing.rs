@@ -1,5 +1,5 @@
-//! The state `Replacing` of the server's state machine. It determines when a server replaces its own
-//! acceptor's empty or corrupt disk. The setting `heal_after` enables this.
+//! The state `Replacing` of the server's state machine. It determines when a server replaces its
+//! own acceptor's empty or corrupt disk. The setting `heal_after` enables this.
 //!
 //! Each round examines the acceptor, asks the other members, and takes one step. A corrupt disk is
 //! replaced immediately, because corruption proves that the volume is mounted and that the old disk

@@ -1,5 +1,6 @@
 //! `synod admin recover`: prints the recovery report, asks the operator for confirmation, and then
-//! saves the result or loads it into a new cluster. The recovery itself is in `synod_backup::recovery`.
+//! saves the result or loads it into a new cluster. The recovery itself is in
+//! `synod_backup::recovery`.
 
 use std::io::{self, IsTerminal, Write, stdin};
 use std::path::{Path, PathBuf};

@@ -30,9 +30,9 @@ impl Tree {
         self.compact_on(Occasion::Batch, spare_bytes)
     }
 
-    /// Runs the merges that the [policy](crate::lsm::policy) selects. `spare_bytes` is the free disk
-    /// space: the more there is, the longer merges may be postponed. If the disk is full, the tree
-    /// is unchanged. Returns true if there may be more to do.
+    /// Runs the merges that the [policy](crate::lsm::policy) selects. `spare_bytes` is the free
+    /// disk space: the more there is, the longer merges may be postponed. If the disk is full, the
+    /// tree is unchanged. Returns true if there may be more to do.
     pub(in crate::lsm) fn compact_on(
         &self,
         occasion: Occasion,
