@@ -50,21 +50,23 @@ export const Twins = ({ answer }) => html`<div class="twins">${[answer, answer.t
 const SHEET = 950;
 
 /** One printed page. If it has too much on it, it is scaled down. */
-function Sheet({ children }) {
+function Sheet({ title, children }) {
   const box = useRef(null);
+  useEffect(() => void (box.current.style.zoom = 1), [title]);
+  // A new scale redraws the board, which changes the height again. So the scale only falls.
   useEffect(() => {
-    box.current.style.zoom = 1;
-    box.current.style.zoom = Math.min(1, SHEET / box.current.offsetHeight);
+    const { style } = box.current, { height } = box.current.getBoundingClientRect();
+    if (height > SHEET + 1) style.zoom *= SHEET / height;
   }, [children]);
-  return html`<article ref=${box}>${children}</article>`;
+  return html`<article ref=${box}><h1>${title}</h1>${children}</article>`;
 }
 
 /** Lessons as sheets: a page for each part, and the answers on the last. */
 export const Sheets = ({ sheets }) => html`<main class="sheets">
   <p class="extras"><button class="big" onClick=${() => print()}>Print</button><a href="#print">All lessons</a></p>
-  ${sheets.map(({ title, part, answer }) => html`<${Sheet} children=${html`<h1>${title}</h1><p>${rich(part.story)}</p><${Paper} part=${part} />
+  ${sheets.map(({ title, part, answer }) => html`<${Sheet} title=${title} children=${html`<p>${rich(part.story)}</p><${Paper} part=${part} />
     ${answer.twin ? html`<${Twins} answer=${answer} />` : html`<${Board} picture=${answer.picture} height=${0} /><${Legend} />
       <ol>${answer.told.slice(0, answer.step).map(moment => html`<li>${moment.what}</li>`)}</ol>`}
     <div class="task"><small>Your turn</small>${rich(part.worksheet ?? part.task)}</div><${More} part=${part} />`} />`)}
-  <${Sheet} children=${html`<h1>What to take from it</h1>${sheets.map(({ title, part }) => html`<p><b>${title}.</b> ${rich(part.done)}</p>`)}`} />
+  <${Sheet} title="What to take from it" children=${html`${sheets.map(({ title, part }) => html`<p><b>${title}.</b> ${rich(part.done)}</p>`)}`} />
 </main>`;
