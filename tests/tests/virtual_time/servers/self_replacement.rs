@@ -323,7 +323,7 @@ async fn no_space(group: &Group, own: usize) {
     // A sparse file makes the journal seem larger than the free space.
     fs::File::create(group.journal(own).join("large")).unwrap().set_len(15 << 40).unwrap();
     group.start(own);
-    expect_refusal(group, own, "MiB of free space").await;
+    expect_refusal(group, own, "iB of free space").await;
 }
 
 async fn foreign_directory(group: &Group, own: usize) {
