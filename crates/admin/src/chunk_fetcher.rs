@@ -133,7 +133,7 @@ impl ChunkFetcher {
         Err(rejected)
     }
 
-    /// See [`Pipeline::read_ahead`].
+    /// See `Pipeline::read_ahead`.
     pub async fn read_ahead(&mut self) {
         let learner = self.learner();
         if let Some(pipeline) = self.pipelines.get_mut(&learner) {

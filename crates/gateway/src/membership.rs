@@ -75,7 +75,7 @@ pub(crate) fn etcd_cluster_id(cluster: &Cluster) -> u64 {
     stable_id(cluster, "")
 }
 
-/// Like [`etcd_cluster_id`], but first queries the cluster. If the cluster has a member list,
+/// Queries the cluster for the cluster ID that etcd clients see. If the cluster has a member list,
 /// returns the cluster ID in that list.
 pub async fn discover_etcd_cluster_id(cluster: &Cluster) -> u64 {
     let found = synod_admin::membership::discover(cluster, REQUEST_TIMEOUT).await.ok();
